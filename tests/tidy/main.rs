@@ -1,6 +1,8 @@
 //! The house rules that a compiler does not check.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod imports;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -50,70 +52,6 @@ fn arrows() -> BTreeMap<String, Vec<String>> {
             ))
         })
         .collect()
-}
-
-#[test]
-fn every_arrow_is_drawn_in_the_floor_plan() {
-    let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        ("umbel-core", &[][..]),
-        ("umbel-storage", &["umbel-core"]),
-        ("umbel-cluster", &["umbel-core", "umbel-storage"]),
-        ("umbel-actors", &["umbel-core", "umbel-storage"]),
-        ("umbel-pki", &["umbel-core"]),
-        ("umbel-history", &["umbel-core"]),
-        ("umbel-web", &["umbel-pki"]),
-        ("umbel-sinks", &["umbel-core", "umbel-web"]),
-        ("umbel-media", &["umbel-core", "umbel-web"]),
-        ("umbel-ctl", &["umbel-core", "umbel-pki"]),
-        ("umbel-edge", &[]),
-        ("umbel-edge-python", &["umbel-edge"]),
-        ("umbel-notify", &["umbel-core", "umbel-web"]),
-        (
-            "umbel-mqtt",
-            &["umbel-core", "umbel-storage", "umbel-actors", "umbel-pki"],
-        ),
-        (
-            "umbel-http",
-            &[
-                "umbel-core",
-                "umbel-actors",
-                "umbel-mqtt",
-                "umbel-pki",
-                "umbel-history",
-                "umbel-media",
-            ],
-        ),
-        (
-            "umbel-node",
-            &[
-                "umbel-core",
-                "umbel-storage",
-                "umbel-cluster",
-                "umbel-actors",
-                "umbel-mqtt",
-                "umbel-http",
-                "umbel-ctl",
-                "umbel-pki",
-                "umbel-history",
-                "umbel-media",
-                "umbel-sinks",
-                "umbel-notify",
-                "umbel-web",
-            ],
-        ),
-        ("umbel-testbed", &[]),
-        ("umbel-loadtest", &["umbel-core", "umbel-testbed"]),
-        ("umbel-chaos", &["umbel-core", "umbel-testbed"]),
-        ("umbel-tests", &["umbel-core", "umbel-testbed"]),
-    ]);
-    for (package, uses) in arrows() {
-        for used in uses.iter().filter(|used| used.starts_with("umbel-")) {
-            let drawn = allowed
-                .get(package.as_str())
-                .is_some_and(|a| a.contains(&used.as_str()));
-            assert!(drawn || package == "umbel-fuzz", "{package} uses {used}");
-        }
-    }
 }
 
 #[test]
