@@ -1,6 +1,8 @@
 //! Repository conventions that the compiler does not check.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod imports;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -53,71 +55,7 @@ fn dependency_graph() -> BTreeMap<String, Vec<String>> {
 }
 
 #[test]
-fn workspace_dependencies_follow_the_architecture() {
-    let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        ("umbel-core", &[][..]),
-        ("umbel-storage", &["umbel-core"]),
-        ("umbel-cluster", &["umbel-core", "umbel-storage"]),
-        ("umbel-actors", &["umbel-core", "umbel-storage"]),
-        ("umbel-pki", &["umbel-core"]),
-        ("umbel-history", &["umbel-core"]),
-        ("umbel-web", &["umbel-pki"]),
-        ("umbel-sinks", &["umbel-core", "umbel-web"]),
-        ("umbel-media", &["umbel-core", "umbel-web"]),
-        ("umbel-ctl", &["umbel-core", "umbel-pki"]),
-        ("umbel-edge", &[]),
-        ("umbel-edge-python", &["umbel-edge"]),
-        ("umbel-notify", &["umbel-core", "umbel-web"]),
-        (
-            "umbel-mqtt",
-            &["umbel-core", "umbel-storage", "umbel-actors", "umbel-pki"],
-        ),
-        (
-            "umbel-http",
-            &[
-                "umbel-core",
-                "umbel-actors",
-                "umbel-mqtt",
-                "umbel-pki",
-                "umbel-history",
-                "umbel-media",
-            ],
-        ),
-        (
-            "umbel-node",
-            &[
-                "umbel-core",
-                "umbel-storage",
-                "umbel-cluster",
-                "umbel-actors",
-                "umbel-mqtt",
-                "umbel-http",
-                "umbel-ctl",
-                "umbel-pki",
-                "umbel-history",
-                "umbel-media",
-                "umbel-sinks",
-                "umbel-notify",
-                "umbel-web",
-            ],
-        ),
-        ("umbel-testbed", &[]),
-        ("umbel-loadtest", &["umbel-core", "umbel-testbed"]),
-        ("umbel-chaos", &["umbel-core", "umbel-testbed"]),
-        ("umbel-tests", &["umbel-core", "umbel-testbed"]),
-    ]);
-    for (package, uses) in dependency_graph() {
-        for used in uses.iter().filter(|used| used.starts_with("umbel-")) {
-            let drawn = allowed
-                .get(package.as_str())
-                .is_some_and(|a| a.contains(&used.as_str()));
-            assert!(drawn || package == "umbel-fuzz", "{package} uses {used}");
-        }
-    }
-}
-
-#[test]
-fn each_library_is_used_only_by_its_allowed_crates() {
+fn each_library_stays_in_its_room() {
     let rooms: &[(&str, &[&str])] = &[
         ("sled", &["umbel-storage"]),
         ("raft-engine", &["umbel-storage"]),
