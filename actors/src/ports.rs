@@ -93,7 +93,7 @@ pub trait Peers: Send + Sync + 'static {
 pub struct NoPeers;
 
 impl Peers for NoPeers {
-    fn request(
+    fn call(
         &self,
         node: NodeId,
         _: &FleetRequest,

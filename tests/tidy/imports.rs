@@ -5,7 +5,7 @@ use std::{
     fs,
 };
 
-use super::{arrows, root, sources};
+use super::{dependency_graph, root, sources};
 
 /// Each crate, and the workspace crates that it may depend on.
 const ALLOWED: &[(&str, &str)] = &[
@@ -87,7 +87,7 @@ fn module_graph(folder: &str) -> Graph {
 
 #[test]
 fn crates_depend_only_on_lower_layers() {
-    for (package, dependencies) in arrows() {
+    for (package, dependencies) in dependency_graph() {
         let package = package.trim_start_matches("umbel-");
         let rule = ALLOWED.iter().find(|(name, _)| *name == package);
         for used in dependencies

@@ -35,19 +35,19 @@ impl LocalFleet {
         change: impl FnOnce(&mut Alerts) -> T,
     ) -> Result<T, Refused> {
         let shard = self.shard_by_id(ALERT_SHARD).ok_or(Refused::NotOwner)?;
-        let mut writer = shard.alerts.lock(&shard).await?;
+        let mut guard = shard.alerts.lock(&shard).await?;
         // Take the cache, so that an early return leaves no uncommitted state in memory.
-        let mut alerts = match writer.cache().take() {
+        let mut alerts = match guard.cache().take() {
             Some(alerts) => alerts,
             None => load(&shard)?,
         };
         let outcome = change(&mut alerts);
         let writes = alerts.take_changes().into_iter().map(write);
         for some in writes.collect::<Result<Vec<_>, _>>()?.chunks(WRITES_MAX) {
-            writer.commit(some.to_vec()).await?;
+            guard.commit(some.to_vec()).await?;
         }
-        *writer.cache() = Some(alerts);
-        writer.ensure_term()?;
+        *guard.cache() = Some(alerts);
+        guard.ensure_term()?;
         Ok(outcome)
     }
 }

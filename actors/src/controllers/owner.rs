@@ -51,7 +51,7 @@ pub(super) fn scan(shards: &[Arc<Shard>], request: &ScanGroups) -> Result<Vec<Gr
 }
 
 pub(super) async fn write(shard: &Shard, changes: &[Change]) -> Result<bool, Refused> {
-    let mut writer = shard.controllers.lock(shard).await?;
+    let mut guard = shard.controllers.lock(shard).await?;
     let mut writes = Vec::new();
     for Change { key, before, after } in changes {
         let stored = get(shard.rows(), *key)?;
@@ -59,7 +59,7 @@ pub(super) async fn write(shard: &Shard, changes: &[Change]) -> Result<bool, Ref
             continue;
         }
         if stored != *before {
-            return writer.ensure_term().map(|()| false);
+            return guard.ensure_term().map(|()| false);
         }
         writes.push(match after {
             Some(record) => {
@@ -69,7 +69,7 @@ pub(super) async fn write(shard: &Shard, changes: &[Change]) -> Result<bool, Ref
             None => Write::delete(Table::Controller, key.text()),
         });
     }
-    writer.commit(writes).await?;
+    guard.commit(writes).await?;
     Ok(true)
 }
 

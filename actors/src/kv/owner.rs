@@ -39,19 +39,19 @@ pub(super) async fn swap(shard: &Shard, request: SwapValue) -> Result<Option<Str
         value,
         until,
     } = request;
-    let mut writer = shard.kv.lock(shard).await?;
+    let mut guard = shard.kv.lock(shard).await?;
     let now = shard.common.clock.shared();
     let stored = read(shard.rows(), &key)?;
     let ends_at = stored.as_ref().map(|row| row.until);
     let current = stored.filter(|row| row.until > now).map(|row| row.value);
     if current != expected {
-        return writer.ensure_term().map(|()| current);
+        return guard.ensure_term().map(|()| current);
     }
     // Delete first, because the key itself may be among the expired ones.
     let mut writes = delete_expired(shard.rows(), now)?;
     writes.extend(ends_at.map(|end| Write::delete(Table::Kv, expiry_key(end, &key))));
     writes.extend(rows(&key, &value, until)?);
-    writer.commit(writes).await?;
+    guard.commit(writes).await?;
     Ok(Some(value))
 }
 

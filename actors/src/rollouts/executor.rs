@@ -267,11 +267,11 @@ impl Executor<'_> {
     }
 
     async fn propose(&self, term: Term, writes: Vec<Write>) -> Result<(), Refused> {
-        let mut writer = self.writer.lock(self.shard).await?;
+        let mut guard = self.writer.lock(self.shard).await?;
         // The batch was decided before the lock was taken.
         self.shard.ensure_term(term)?;
         for _ in 0..BUSY_TRIES {
-            let outcome = writer.commit(writes.clone()).await;
+            let outcome = guard.commit(writes.clone()).await;
             if outcome != Err(ProposeError::Busy.into()) {
                 return outcome;
             }

@@ -47,7 +47,7 @@ impl Inner {
                 while let Some(told) = asked.join_next().await {
                     match told {
                         Ok((shards, Ok(FleetResponse::NotOwner(_)) | Err(_))) => {
-                            left.extend(shards)
+                            left.extend(shards);
                         },
                         Ok((_, Ok(FleetResponse::Refused(why)))) => return Err(why),
                         Ok((shards, Ok(response))) => {

@@ -41,18 +41,18 @@ pub(super) async fn swap(
     site: &str,
     (before, after): (Option<Link>, Option<Link>),
 ) -> Result<bool, Refused> {
-    let mut writer = shard.sites.writer.lock(shard).await?;
+    let mut guard = shard.sites.writer.lock(shard).await?;
     let key = format!("{LINK}{site}");
     let stored = rows::get(shard.rows(), Table::Replica, &key)?;
     if stored == after || stored != before {
         // A retry after a lost response finds the new value already stored.
-        return writer.ensure_term().map(|()| stored == after);
+        return guard.ensure_term().map(|()| stored == after);
     }
     let write = match after {
         Some(link) => rows::put(Table::Replica, key, &link)?,
         None => Write::delete(Table::Replica, key),
     };
-    writer.commit(vec![write]).await.map(|()| true)
+    guard.commit(vec![write]).await.map(|()| true)
 }
 
 pub(super) async fn each(
@@ -101,7 +101,7 @@ pub(super) async fn run_unassigned_job(
     site: &str,
     job: Job,
 ) -> Result<(Verdict, Option<Content>), Refused> {
-    let mut writer = shard.sites.writer.lock(shard).await?;
+    let mut guard = shard.sites.writer.lock(shard).await?;
     let now = shard.common.clock.shared();
     let Some(party) = shard.sites.party(Some(site)) else {
         return Ok((Verdict::Later, None));
@@ -123,6 +123,6 @@ pub(super) async fn run_unassigned_job(
         },
         Job::Receive(..) | Job::Review(_) | Job::Show(_) | Job::IsLeaving(_) => (Vec::new(), None),
     };
-    writer.commit(writes).await?;
+    guard.commit(writes).await?;
     Ok((Verdict::Settled, content))
 }

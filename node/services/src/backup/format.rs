@@ -156,6 +156,10 @@ impl<R: Read> Reader<R> {
     }
 
     /// Reads the next frame. [`Frame::End`] is the last one.
+    #[expect(
+        clippy::should_implement_trait,
+        reason = "the end of a backup is a frame, not `None`"
+    )]
     pub fn next(&mut self) -> Result<Frame, FormatError> {
         let at = self.at;
         let damaged = |detail: String| FormatError::Damaged { at, detail };

@@ -109,7 +109,7 @@ pub fn start(services: Arc<Services>) -> TaskHandle {
         .observe_events(Arc::clone(&observer) as Arc<dyn EventObserver>);
     router.observe_presence(observer);
     let telegram = Telegram {
-        router: router.clone(),
+        router,
         services,
         catalog,
         sender,

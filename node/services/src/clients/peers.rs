@@ -32,54 +32,6 @@ pub(super) fn merge_views(views: impl IntoIterator<Item = ClientView>) -> Option
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use umbel_core::{ids::SessionEpoch, time::Timestamp};
-    use umbel_mqtt::broker::ConnectionView;
-
-    use super::*;
-
-    fn view(epoch: Option<u64>, subscriptions: usize, queued: u64) -> ClientView {
-        ClientView {
-            client: ClientId::parse("c").expect("an id"),
-            connection: epoch.map(|epoch| ConnectionView {
-                epoch: SessionEpoch(epoch),
-                protocol: 5,
-                clean_start: false,
-                expiry_seconds: 60,
-                keep_alive_seconds: 60,
-                address: ([127, 0, 0, 1], 1).into(),
-                listener: "mqtt".to_owned(),
-                principal: "p".to_owned(),
-                since: Timestamp::from_millis(0),
-                target: None,
-                kind: None,
-            }),
-            is_persistent: subscriptions > 0,
-            subscriptions,
-            inflight: 0,
-            queued,
-        }
-    }
-
-    #[test]
-    fn connection_and_session_views_are_merged() {
-        for views in [
-            [view(Some(3), 0, 0), view(None, 2, 7)],
-            [view(None, 2, 7), view(Some(3), 0, 0)],
-            [view(Some(2), 2, 7), view(Some(3), 0, 0)],
-        ] {
-            let one = merge_views(views).expect("one");
-            assert_eq!(one.connection.expect("connected").epoch, SessionEpoch(3));
-            assert_eq!(
-                (one.subscriptions, one.queued, one.is_persistent),
-                (2, 7, true)
-            );
-        }
-        assert!(merge_views([]).is_none());
-    }
-}
-
 /// Short, because peers answer these requests from memory.
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -171,5 +123,53 @@ impl ClusterService {
             client: id,
             message: Box::new(message),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::{ids::SessionEpoch, time::Timestamp};
+    use umbel_mqtt::broker::ConnectionView;
+
+    use super::*;
+
+    fn view(epoch: Option<u64>, subscriptions: usize, queued: u64) -> ClientView {
+        ClientView {
+            client: ClientId::parse("c").expect("an id"),
+            connection: epoch.map(|epoch| ConnectionView {
+                epoch: SessionEpoch(epoch),
+                protocol: 5,
+                clean_start: false,
+                expiry_seconds: 60,
+                keep_alive_seconds: 60,
+                address: ([127, 0, 0, 1], 1).into(),
+                listener: "mqtt".to_owned(),
+                principal: "p".to_owned(),
+                since: Timestamp::from_millis(0),
+                target: None,
+                kind: None,
+            }),
+            is_persistent: subscriptions > 0,
+            subscriptions,
+            inflight: 0,
+            queued,
+        }
+    }
+
+    #[test]
+    fn connection_and_session_views_are_merged() {
+        for views in [
+            [view(Some(3), 0, 0), view(None, 2, 7)],
+            [view(None, 2, 7), view(Some(3), 0, 0)],
+            [view(Some(2), 2, 7), view(Some(3), 0, 0)],
+        ] {
+            let one = merge_views(views).expect("one");
+            assert_eq!(one.connection.expect("connected").epoch, SessionEpoch(3));
+            assert_eq!(
+                (one.subscriptions, one.queued, one.is_persistent),
+                (2, 7, true)
+            );
+        }
+        assert!(merge_views([]).is_none());
     }
 }

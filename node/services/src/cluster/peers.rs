@@ -77,7 +77,7 @@ impl Handler for BrokerHandler {
 pub struct FleetPeers(pub Arc<dyn Transport>);
 
 impl ports::Peers for FleetPeers {
-    fn request(
+    fn call(
         &self,
         to: NodeId,
         verb: &FleetRequest,

@@ -102,7 +102,7 @@ impl SinkService {
     pub fn retry_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
         Box::pin(
             self.gather(RetryDeadLetters(sink), DEAD_LETTER_TIMEOUT, |all, count| {
-                *all += count
+                *all += count;
             }),
         )
     }

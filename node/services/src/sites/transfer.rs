@@ -272,7 +272,7 @@ impl SiteService {
                     .await?;
             },
             (SyncItem::Ban(device), Some(wanted)) => {
-                self.certificates.mirror_ban(device, &wanted).await?
+                self.certificates.mirror_ban(device, &wanted).await?;
             },
             (SyncItem::Shadow(device, _), _) => {
                 if let Some(before) = ordered {

@@ -77,7 +77,7 @@ impl FakeTransport {
 }
 
 impl Peers for FakeTransport {
-    fn request(
+    fn call(
         &self,
         node: NodeId,
         request: &FleetRequest,

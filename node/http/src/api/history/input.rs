@@ -87,7 +87,7 @@ pub(crate) fn time(
     let zone = zone(parameters)?.unwrap_or_default();
     let read = value.map(|text| {
         time_range::time(text, &zone, now).ok_or_else(|| {
-            let detail = format!("`{name}` must be {}", TIME_FORMATS_HINT);
+            let detail = format!("`{name}` must be {TIME_FORMATS_HINT}");
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
     });

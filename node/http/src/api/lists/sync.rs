@@ -100,18 +100,14 @@ pub(super) async fn sync(
     let (id, device) = resolve_device(&context, &asker, &parameters, &headers).await?;
     let (lists, name) = (lists(&context)?, list_name(&parameters)?);
     let query: SyncParams = parameters.parse()?;
-    let since: u64 = query
-        .since_version
-        .as_deref()
-        .unwrap_or("0")
-        .parse()
-        .map_err(|_no_number| {
-            Problem::invalid(
-                "query:since_version",
-                "type",
-                "`since_version` must be a non-negative integer",
-            )
-        })?;
+    let since = query.since_version.as_deref().unwrap_or("0");
+    let since: u64 = since.parse().map_err(|_no_number| {
+        Problem::invalid(
+            "query:since_version",
+            "type",
+            "`since_version` must be a non-negative integer",
+        )
+    })?;
     let source = status::source(&device, query.model.text)?;
     let list = ListId {
         site: source.site.clone(),

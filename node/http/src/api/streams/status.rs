@@ -111,7 +111,10 @@ pub(super) async fn list(
 ) -> Result<Json<StreamStatuses>, Problem> {
     scope.require_unrestricted("stream counters")?;
     let mut counted = context.services.fleet.stream_statuses().await;
-    let streams = context.services.catalog.read(|catalog| catalog.streams());
+    let streams = context
+        .services
+        .catalog
+        .read(umbel_core::catalog::Catalog::streams);
     let sees_messages = [Area::Devices, Area::Shadows, Area::Clients, Area::Events]
         .into_iter()
         .all(|area| asker.principal.rights.scope(area, Verb::Read) == AccessScope::Everything);

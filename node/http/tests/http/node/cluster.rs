@@ -116,7 +116,7 @@ impl ControlPlane for ScriptedCluster {
 }
 
 impl Peers for ScriptedCluster {
-    fn request(
+    fn call(
         &self,
         _: NodeId,
         _: &FleetRequest,

@@ -31,7 +31,7 @@ use super::{TIMEOUT, TestNode};
 
 /// A client with a persistent session and a will on `wills/{id}`. It stays connected when this handle is dropped.
 pub struct Client {
-    messages: mpsc::UnboundedReceiver<Publish>,
+    messages: mpsc::Receiver<Publish>,
     lost: Arc<Notify>,
     connection: JoinHandle<()>,
 }
@@ -139,7 +139,7 @@ fn outgoing() -> Outgoing {
 
 /// Forwards the output of a session until the server or the test ends the connection.
 fn drive(mut session: Session) -> Client {
-    let ((sender, messages), lost) = (mpsc::unbounded_channel(), Arc::new(Notify::new()));
+    let ((sender, messages), lost) = (mpsc::channel(100_000), Arc::new(Notify::new()));
     let is_lost = Arc::clone(&lost);
     let connection = tokio::spawn(async move {
         let mut out = outgoing();
@@ -148,7 +148,7 @@ fn drive(mut session: Session) -> Client {
             while let Ok(Decoded::Packet(Packet::Publish(message), length)) =
                 Decoder::opened(V5, u32::MAX).decode(bytes)
             {
-                drop(sender.send(message));
+                drop(sender.try_send(message));
                 bytes = &bytes[length..];
             }
             out = outgoing();

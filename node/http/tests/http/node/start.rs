@@ -67,11 +67,8 @@ impl TestNode {
 async fn start(policy: Policy) -> TestNode {
     let clock: Arc<dyn Clock> = Arc::new(TestClock(Instant::now()));
     let folder = tempfile::tempdir().expect("a folder");
-    let (ledger, log, cluster) = (
-        MemoryLedger::new(SHARDS),
-        MemoryLog::new(),
-        ScriptedCluster::new(),
-    );
+    let (ledger, log) = (MemoryLedger::new(SHARDS), MemoryLog::new());
+    let cluster = ScriptedCluster::new();
     let nodes = Arc::clone(&cluster.nodes) as Arc<dyn Nodes>;
     let (shards, catalog, revocations) = start_raft(&log).await;
     let (broker, fleet, running, rounds) = start_fleet(&ledger, &cluster, &clock).await;
