@@ -64,7 +64,6 @@ pub fn main() -> io::Result<ExitCode> {
     Ok(code)
 }
 
-/// Runs one command.
 async fn run(cli: Cli) -> ExitCode {
     if cfg!(debug_assertions) && matches!(cli.command, Command::Dev(_)) {
         drop(print_line(UNOPTIMIZED));
@@ -487,8 +486,7 @@ async fn reload_on_sighup(mut hangup: Signal, path: Option<PathBuf>, listeners: 
     }
 }
 
-/// Writes the ports file after applying the profiles of `umbel dev`, so that scripts can rely on
-/// them.
+/// Writes the ports file after applying the profiles of `umbel dev`, which scripts rely on.
 async fn announce(
     at: &Endpoints,
     ports_file: Option<PathBuf>,

@@ -105,13 +105,10 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
         "also at its next start: {}",
         again.error
     );
-    assert_eq!(
-        again
-            .error
-            .matches("was removed from the cluster and exits")
-            .count(),
-        1
-    );
+    let notices = again
+        .error
+        .matches("was removed from the cluster and exits");
+    assert_eq!(notices.count(), 1);
     cluster.wait_until_stable();
     told.check(cluster.node(fourth), &device);
     // The node ID is retired, and the node cannot rejoin with it.
@@ -236,13 +233,7 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
     let restored = new
         .node(first)
         .umbel(&["restore", "--config", &config, "--in", &file]);
-    assert_eq!(
-        restored.code,
-        Some(0),
-        "{} {}",
-        restored.out,
-        restored.error
-    );
+    assert_eq!(restored.code, Some(0), "{restored:?}");
     new.node_mut(first).start();
     // Versions and revisions that the old cluster issued after the backup are never reused.
     let handed_out = 100_000;

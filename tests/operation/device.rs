@@ -226,12 +226,7 @@ fn device_errors_tell_the_technician_what_to_do() {
     let other = register("cam-2").replace("--dir cam-2", "--dir cam-1");
     let other = shell(&node, &other);
     assert!(other.error.contains("choose another one"), "{other:?}");
-    let late = shell(
-        &node,
-        &format!(
-            "{} umbel device --dir cam-1 renew",
-            faketime_prefix("+400d")
-        ),
-    );
+    let future = faketime_prefix("+400d");
+    let late = shell(&node, &format!("{future} umbel device --dir cam-1 renew"));
     assert_eq!(late.code, Some(3), "{late:?}");
 }

@@ -328,10 +328,8 @@ fn controller(cluster: &Cluster) {
     let (api, door) = (cluster.node(0).listener_address("http"), |node| {
         cluster.node(node).listener_address("mqtts")
     });
-    let mut device = open(
-        cluster_session(cluster, MAC, "f2-0a:1b:2c:3d:4e:5f"),
-        door(1),
-    );
+    let session = cluster_session(cluster, MAC, "f2-0a:1b:2c:3d:4e:5f");
+    let mut device = open(session, door(1));
     assert_eq!(device.subscribe(&format!("cmnd/f2-{MAC}/+/+/+"), 1), 1);
     assert_eq!(
         device.publish("stat/f2-0a1b2c3d4e50/network", "{}"),

@@ -107,7 +107,7 @@ fn no_source_file_exceeds_the_line_limit() {
         let text = fs::read_to_string(&path).unwrap();
         let is_test = path.components().any(|part| {
             let part = part.as_os_str();
-            part == "tests" || part == "tests.rs" || part == "benches"
+            part == "tests" || part == "tests.rs" || part == "suite.rs" || part == "benches"
         });
         let code = text
             .split("#[cfg(test)]\nmod tests {")

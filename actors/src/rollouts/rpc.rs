@@ -46,10 +46,6 @@ pub(super) type ShardProgress = (u64, ShardId, Progress);
 
 /// The scope and order of an execution listing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(
-    clippy::enum_variant_names,
-    reason = "the rollouts or commands of a device"
-)]
 pub enum ExecutionScope {
     /// The executions of a rollout, by device.
     Rollout(u64),

@@ -147,10 +147,8 @@ impl Inner {
                 || self.find_route(shard),
                 |owner| self.route_for_hint(owner),
             );
-            let turn = match self
-                .acquire_connect_permit(shard, &request, way, &mut deadline)
-                .await
-            {
+            let permit = self.acquire_connect_permit(shard, &request, way, &mut deadline);
+            let turn = match permit.await {
                 Ok(turn) => turn,
                 Err(_) if is_in_doubt => break Err(Refused::Unavailable),
                 Err(why) => break Err(why),

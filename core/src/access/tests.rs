@@ -243,26 +243,13 @@ fn a_caller_cannot_grant_permissions_that_it_lacks() {
     catalog.put(Kind::User, &name, Some(root));
     let rights = Permissions::from_roles(&catalog, &names(&["people"]));
     let may = |change: &Change| rights.covers(&Permissions::granted_by(&catalog, change));
-    assert!(may(&replace_change(
-        Kind::User,
-        "ben",
-        r#"{"roles": ["people"], "password": "long enough"}"#
-    )));
-    assert!(may(&replace_change(
-        Kind::User,
-        "ben",
-        r#"{"roles": "eyes"}"#
-    )));
-    assert!(!may(&replace_change(
-        Kind::User,
-        "ben",
-        r#"{"roles": ["admin"]}"#
-    )));
-    assert!(!may(&replace_change(
-        Kind::User,
-        "root",
-        r#"{"roles": [], "password": "mine from now on"}"#
-    )));
+    let may_put = |kind, name, spec| may(&replace_change(kind, name, spec));
+    let spec = r#"{"roles": ["people"], "password": "long enough"}"#;
+    assert!(may_put(Kind::User, "ben", spec));
+    assert!(may_put(Kind::User, "ben", r#"{"roles": "eyes"}"#));
+    assert!(!may_put(Kind::User, "ben", r#"{"roles": ["admin"]}"#));
+    let spec = r#"{"roles": [], "password": "mine from now on"}"#;
+    assert!(!may_put(Kind::User, "root", spec));
     let deletes = |name: &str| Change {
         verb: crate::catalog::Verb::Delete,
         ..replace_change(Kind::User, name, "{}")
@@ -272,19 +259,9 @@ fn a_caller_cannot_grant_permissions_that_it_lacks() {
         "the caller must not be able to delete an administrator"
     );
     assert!(may(&deletes("ben")));
-    assert!(!may(&replace_change(
-        Kind::Token,
-        "deploy",
-        r#"{"user": "root"}"#
-    )));
-    assert!(may(&replace_change(
-        Kind::Token,
-        "deploy",
-        r#"{"user": "root", "roles": ["eyes"]}"#
-    )));
-    assert!(!may(&replace_change(
-        Kind::Role,
-        "people",
-        r#"{"rights": [{"kinds": "*", "verbs": "*"}]}"#
-    )));
+    assert!(!may_put(Kind::Token, "deploy", r#"{"user": "root"}"#));
+    let spec = r#"{"user": "root", "roles": ["eyes"]}"#;
+    assert!(may_put(Kind::Token, "deploy", spec));
+    let spec = r#"{"rights": [{"kinds": "*", "verbs": "*"}]}"#;
+    assert!(!may_put(Kind::Role, "people", spec));
 }

@@ -175,12 +175,8 @@ fn propose(
             return decide_store(catalog, change, wanted, (revision, now));
         },
         Verb::Mirror(spec) => {
-            return decide_store(
-                catalog,
-                change,
-                parse_mirrored(change, spec)?,
-                (revision, now),
-            );
+            let wanted = parse_mirrored(change, spec)?;
+            return decide_store(catalog, change, wanted, (revision, now));
         },
         Verb::Revise(how) => {
             let current = current.ok_or_else(not_found)?;

@@ -46,10 +46,9 @@ pub fn encrypt_secrets(
 ) -> Result<Change, ChangeError> {
     let (kind, name) = (change.kind, &change.name);
     let before = current.map(Resource::fields).unwrap_or_default();
+    let empty = JsonObject::default();
     let (spec, base) = match &mut change.verb {
-        Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => {
-            (spec, &JsonObject::default())
-        },
+        Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, &empty),
         Verb::Merge(spec) => (spec, &before),
         Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
     };
@@ -75,10 +74,8 @@ pub fn encrypt_secrets(
         let is_taken_away = said.get(member) == Some(&Json::Null);
         let next = match (supplied_secret(&said, member), moved) {
             (Some(text), _) if !is_plaintext(text) => {
-                return Err(invalid(
-                    member,
-                    "must be the plaintext secret, not an encrypted one",
-                ));
+                let detail = "must be the plaintext secret, not an encrypted one";
+                return Err(invalid(member, detail));
             },
             (Some(plain), None) if stored(member).as_deref() == Some(plain) => {
                 REDACTED_SECRET.to_owned()

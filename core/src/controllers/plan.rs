@@ -245,10 +245,8 @@ impl Draft<'_> {
         let (_, most) = ROWS_MAX.into_iter().find(|(of, _)| *of == table)?;
         let group = self.group(table, group);
         if group.rows(table).nth(most).is_some() {
-            return fault(
-                table.key(),
-                format!("a controller or template can have at most {most} {table}"),
-            );
+            let detail = format!("a controller or template can have at most {most} {table}");
+            return fault(table.key(), detail);
         }
         let (parent, column) = match table {
             Table::Connectors => ("controllerid", "connectornumber"),

@@ -70,16 +70,7 @@ impl Permissions {
     /// Checks that these permissions include everything that a grant gives.
     pub fn check(&self, catalog: &Catalog, grant: Grant<'_>) -> Result<(), EscalationError> {
         match grant {
-            Grant::Change(change) => {
-                let what = format!("changing the {} `{}`", change.kind, change.name);
-                self.require(&Self::granted_by(catalog, change), &what)?;
-                if self.is_scoped() && catalog_changes::moves_devices(catalog, change) {
-                    return Err(EscalationError(format!(
-                        "{what} could move devices into your device scope: ask a user without a device scope"
-                    )));
-                }
-                Ok(())
-            },
+            Grant::Change(change) => self.check_change(catalog, change),
             Grant::Record { before, after } => self.check_record(catalog, before, after),
             Grant::Membership {
                 device,
@@ -122,6 +113,17 @@ impl Permissions {
                 }
             },
         }
+    }
+
+    fn check_change(&self, catalog: &Catalog, change: &Change) -> Result<(), EscalationError> {
+        let what = format!("changing the {} `{}`", change.kind, change.name);
+        self.require(&Self::granted_by(catalog, change), &what)?;
+        if self.is_scoped() && catalog_changes::moves_devices(catalog, change) {
+            return Err(EscalationError(format!(
+                "{what} could move devices into your device scope: ask a user without a device scope"
+            )));
+        }
+        Ok(())
     }
 
     fn check_record(

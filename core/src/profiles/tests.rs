@@ -434,14 +434,8 @@ fn payloads_are_json_bare_or_empty_and_parameters_are_checked() {
         assert!(refused.contains(why), "{refused}");
     }
     let free = json!({"commands": {"say": {"topic": "d/{device}/{to}", "parameters": {"to": {}}, "payload": {"to": "<{to}>"}}}});
-    let say = |to| {
-        rendered(
-            &parse_profile(&free).unwrap(),
-            "say",
-            &json!({"to": to}),
-            &none,
-        )
-    };
+    let free = parse_profile(&free).unwrap();
+    let say = |to| rendered(&free, "say", &json!({"to": to}), &none);
     assert_eq!(say("\",\"a").unwrap().payload, r#"{"to":"<\",\"a>"}"#);
     assert!(["../b", "#", ""].into_iter().all(|to| say(to).is_err()));
 }

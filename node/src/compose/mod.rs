@@ -131,14 +131,8 @@ impl Node {
         let mut edges = match NodeListeners::start(config, backends).await {
             Ok(edges) => edges,
             Err(error) => {
-                Box::pin(abort_startup(
-                    &health,
-                    engine,
-                    cluster,
-                    disk,
-                    config.node.drain,
-                ))
-                .await;
+                let abort = abort_startup(&health, engine, cluster, disk, config.node.drain);
+                Box::pin(abort).await;
                 return Err(error);
             },
         };

@@ -39,15 +39,12 @@ const COOKIE: &str = "__Host-umbel=";
 /// An HTTP response. `body` is null if the response is not JSON.
 #[derive(Debug)]
 pub struct Reply {
-    /// The HTTP status code.
     pub status: u16,
-    /// The parsed JSON body.
     pub body: Value,
     /// Session secret from `Set-Cookie`.
     pub(super) session: Option<String>,
     /// Value of the `Retry-After` header.
     pub(super) retry_after: Option<Duration>,
-    /// The raw body.
     text: Bytes,
 }
 

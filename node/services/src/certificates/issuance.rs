@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use super::ca::SignError;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use thiserror::Error;
@@ -157,5 +158,19 @@ impl From<IssuanceError> for ServiceError {
             IssuanceError::Failed(_) => Kind::Internal,
         };
         Self::new(kind).with_detail(unsigned.to_string())
+    }
+}
+
+impl From<SignError> for IssuanceError {
+    fn from(error: SignError) -> Self {
+        let told = error.to_string();
+        match error {
+            SignError::NoEligibleCa(_)
+            | SignError::UnusableCa(_)
+            | SignError::NoBootstrap
+            | SignError::UndecryptableKey(_)
+            | SignError::Signer(SignerError::Expired(_)) => Self::NoCa(told),
+            SignError::Signer(_) => Self::Failed(told),
+        }
     }
 }

@@ -42,11 +42,8 @@ const CLAIM_VALIDITY: Duration = Duration::from_mins(5);
 /// Issues device certificates for all provisioning methods.
 pub struct CertificateIssuer {
     pub signers: Arc<Signers>,
-    /// Stores certificate records.
     pub(crate) router: FleetRouter,
-    /// Holds the revocation list.
     pub(crate) access: Arc<AccessControl>,
-    /// Pre-provisioning hooks.
     pub(crate) hooks: Hooks,
     admission: Admission,
     /// The name of the listener advertised to devices, and its port once bound.
@@ -499,19 +496,5 @@ impl CertificateIssuer {
             self.issue_unassigned_with_keys(request.as_ref(), status, door)
                 .await
         })
-    }
-}
-
-impl From<SignError> for IssuanceError {
-    fn from(error: SignError) -> Self {
-        let told = error.to_string();
-        match error {
-            SignError::NoEligibleCa(_)
-            | SignError::UnusableCa(_)
-            | SignError::NoBootstrap
-            | SignError::UndecryptableKey(_)
-            | SignError::Signer(SignerError::Expired(_)) => Self::NoCa(told),
-            SignError::Signer(_) => Self::Failed(told),
-        }
     }
 }

@@ -138,23 +138,14 @@ impl DirectorySnapshot {
             ..self.clone()
         };
         for name in &roles {
-            next.roles.put(
-                Kind::Role,
-                name,
-                catalog
-                    .get(Kind::Role, name)
-                    .map(|one| one.as_ref().clone()),
-            );
+            let resource = catalog.get(Kind::Role, name);
+            next.roles
+                .put(Kind::Role, name, resource.map(|one| one.as_ref().clone()));
         }
         for name in &groups {
-            next.roles.put(
-                Kind::Group,
-                name,
-                catalog
-                    .dynamic_groups()
-                    .get(name)
-                    .map(|one| one.as_ref().clone()),
-            );
+            let resource = catalog.dynamic_groups().get(name);
+            next.roles
+                .put(Kind::Group, name, resource.map(|one| one.as_ref().clone()));
         }
         let holders = |kind, names: &BTreeSet<Name>, wanted| -> Vec<Name> {
             // Any scope may name a group.

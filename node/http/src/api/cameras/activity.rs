@@ -125,6 +125,7 @@ pub(super) async fn list(
             format!("`{name}` is not a valid ID"),
         )
     };
+    let now = services.clock.wall();
     let query: CameraEventParams = parameters.parse()?;
     let filter = Filter {
         device: query
@@ -146,16 +147,8 @@ pub(super) async fn list(
             .as_deref()
             .filter(|text| !text.is_empty())
             .map(str::to_owned),
-        since: time(
-            &parameters,
-            ("from", query.from.as_deref()),
-            services.clock.wall(),
-        )?,
-        until: time(
-            &parameters,
-            ("to", query.to.as_deref()),
-            services.clock.wall(),
-        )?,
+        since: time(&parameters, ("from", query.from.as_deref()), now)?,
+        until: time(&parameters, ("to", query.to.as_deref()), now)?,
         devices: super::camera_filter(&scope).query,
         person: None,
     };

@@ -36,10 +36,6 @@ struct CountParams {
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[expect(dead_code, reason = "describes what `counts` reads")]
-#[expect(
-    clippy::struct_field_names,
-    reason = "matches the name of the query parameter"
-)]
 struct GroupByParams {
     /// The query field to group by, such as `site`, `state` or `attributes.model`. Without this parameter, the path refers to a
     /// device named `counts`.

@@ -1,5 +1,4 @@
-//! The session state that is shared with other tasks: the queue, the subscriptions and the current
-//! connection.
+//! Session state that other tasks share: the queue, the subscriptions and the current connection.
 //!
 //! A clean session has one mailbox, on the gateway. A durable session has one on the shard owner
 //! (`home`), backed by rows in storage. While its client is connected, it also has a proxy on the
@@ -55,7 +54,6 @@ use super::{
     ticket::Pending,
 };
 
-/// Subscription options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) qos: Qos,
@@ -127,8 +125,7 @@ pub(crate) struct Mailbox {
     client: ClientId,
     shard: ShardId,
     role: Role,
-    /// Durable session only: the term in which this node loaded it. It writes rows only in this
-    /// term.
+    /// Durable session only: the term in which this node loaded it. It writes in no other term.
     term: Term,
     /// Durable session only: the epoch in which it began, if known.
     began: SessionEpoch,
