@@ -268,7 +268,7 @@ async fn dev_cluster(args: &DevArgs) -> Result<()> {
         }
     };
     Box::pin(dev::cluster(args, &files, ended, |line| {
-        drop(print_line(line))
+        drop(print_line(line));
     }))
     .await
 }

@@ -39,7 +39,7 @@ const CLIENT: &str = "127.0.0.77";
 #[ignore = "system: needs HAProxy"]
 fn the_client_address_is_preserved_behind_haproxy() {
     let node = ConfiguredNode::start(PROXIED_TLS_CONFIG, |folder| {
-        TestCa::create(folder).issue("lamp")
+        TestCa::create(folder).issue("lamp");
     });
     let (_balancer, port) = balancer(&node);
     let port = port.to_string();

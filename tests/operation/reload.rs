@@ -183,7 +183,7 @@ fn f34_the_expiry_metric_of_a_replaced_certificate_is_cleared() {
 #[ignore = "system: needs Mosquitto"]
 fn f34_invalid_files_are_logged_and_change_nothing() {
     let node = ConfiguredNode::start(TLS_NODE_CONFIG, |folder| {
-        TestCa::create(folder).issue("lamp")
+        TestCa::create(folder).issue("lamp");
     });
     let authority = node.folder().join("ca");
     let path = |name: &str| authority.join(name);

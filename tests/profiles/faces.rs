@@ -54,7 +54,7 @@ struct Site(ConfiguredNode);
 impl Site {
     fn start() -> Self {
         let site = Self(start_standalone(NODE, |folder| {
-            drop(TestCa::create(folder))
+            drop(TestCa::create(folder));
         }));
         fs::write(site.0.folder().join("fleet.yaml"), FLEET).unwrap();
         site.shell(

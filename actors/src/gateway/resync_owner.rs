@@ -84,7 +84,7 @@ pub(super) async fn compare(
         match verdict(shard, &client, epoch)? {
             RecordedState::Current => {},
             RecordedState::MarkedLost => {
-                resynced.is_incomplete |= !confirm_alive(shard, &client, epoch)
+                resynced.is_incomplete |= !confirm_alive(shard, &client, epoch);
             },
             RecordedState::Ended { by_newer } => resynced.over.push(StaleConnection {
                 client,

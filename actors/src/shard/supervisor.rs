@@ -41,7 +41,7 @@ impl Actor for Supervisor {
                 on_actor_failed(&self.0, child.get_id(), &why.to_string());
             },
             SupervisionEvent::ActorTerminated(child, _, _) => {
-                on_actor_terminated(&self.0, child.get_id())
+                on_actor_terminated(&self.0, child.get_id());
             },
             SupervisionEvent::ActorStarted(_) | SupervisionEvent::ProcessGroupChanged(_) => {},
         }

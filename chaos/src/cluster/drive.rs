@@ -214,7 +214,7 @@ impl FaultInjector {
             },
             _ => {
                 self.inject_resource_fault(step, owner, other, victims)
-                    .await?
+                    .await?;
             },
         }
         Ok(())

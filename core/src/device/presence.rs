@@ -87,12 +87,12 @@ impl RecordUpdate<'_> {
         match session.link {
             Link::Up => match gateway {
                 GatewayStatus::Gone { since } => {
-                    self.mark_lost(epoch, Evidence::OwnerRestarted, since)
+                    self.mark_lost(epoch, Evidence::OwnerRestarted, since);
                 },
                 GatewayStatus::Unconfirmed | GatewayStatus::Confirmed => {},
             },
             Link::Lost { .. } if gateway == GatewayStatus::Unconfirmed => {
-                self.reset_lost_link(epoch)
+                self.reset_lost_link(epoch);
             },
             Link::Lost { since } => self.schedule_grace_expiry(epoch, since),
             Link::Down { .. } => self.schedule_session_expiry(),

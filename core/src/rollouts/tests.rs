@@ -539,7 +539,7 @@ fn a_rollback_that_overtakes_its_change_undoes_it_afterwards() {
         world.commit(|batch| {
             batch
                 .record_effect_outcome(&key, EffectOutcome::Done)
-                .unwrap()
+                .unwrap();
         });
     }
     assert_eq!(world.first().0, Status::Reverted);

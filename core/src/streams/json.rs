@@ -185,7 +185,7 @@ impl<'a> Extractor<'a, '_> {
             // The top level is always traversed, which validates the JSON.
             (Some(b'{' | b'['), None) if below.is_empty() && depth > 0 => {},
             (Some(b'{' | b'['), _) if depth >= DEPTH_MAX => {
-                self.flaw.record(|| DecodeError::TooDeep)
+                self.flaw.record(|| DecodeError::TooDeep);
             },
             (Some(b'{' | b'['), _) => for_each_entry(value, &mut |key, member| {
                 let selection = below.iter().find(|one| one.key == key);

@@ -39,7 +39,7 @@ pub(super) fn run(shared: &Shared) {
             Err(error) => {
                 tracing::warn!(%error, "cannot renew the certificate");
                 shared.update_status(|live| {
-                    live.renewal_error = Some(sanitize_line(&error.to_string()))
+                    live.renewal_error = Some(sanitize_line(&error.to_string()));
                 });
                 shared.sleep(backoff.next_delay(error.retry_after()))
             },

@@ -237,7 +237,7 @@ fn offset_of_event(path: &Path, number: u32) -> u64 {
 fn a_damaged_file_loses_only_what_was_damaged() {
     let flipped = corrupt_and_reopen(|path, file| {
         file.write_all_at(b"x", offset_of_event(path, 500) + 9)
-            .unwrap()
+            .unwrap();
     });
     assert_eq!(flipped, (999, 1));
     assert_eq!(

@@ -54,7 +54,7 @@ impl PresenceMonitor {
             match subscribe(target).await {
                 // The cluster may be busy while devices connect.
                 Err(_) if began.elapsed() < SUBSCRIBE_TIMEOUT => {
-                    sleep(Duration::from_secs(1)).await
+                    sleep(Duration::from_secs(1)).await;
                 },
                 subscribed => break subscribed.context("who listens for offline devices")?,
             }

@@ -421,7 +421,7 @@ choices! {
 }
 
 entry! {
-    /// An MQTT listener could not be opened.
+    /// An MQTT listener.
     #[derive(Clone, Debug, Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
     pub(super) struct Listener {

@@ -144,7 +144,7 @@ fn desired_state_is_stored_before_it_is_sent_and_in_the_order_of_its_commands() 
         world.commit(|batch| {
             batch
                 .record_effect_outcome(&key, EffectOutcome::Done)
-                .unwrap()
+                .unwrap();
         });
         assert_eq!(world.told.pop(), Some(("set".to_owned(), json!({"n": n}))));
     }

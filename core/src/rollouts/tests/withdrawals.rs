@@ -28,7 +28,7 @@ impl Fixture {
             self.commit(|batch| {
                 batch
                     .record_effect_outcome(&key, EffectOutcome::Done)
-                    .unwrap()
+                    .unwrap();
             });
         }
     }

@@ -114,7 +114,7 @@ fn a_batch_and_a_chunk_keep_their_format() {
         body: &body,
     };
     assert_eq!(
-        hex::encode(&row.encode()),
+        hex::encode(row.encode()),
         "0161070202d00fa01f00000000010502cc2132000204005002000101a01f50030a07e8cc99b3e6cc99d37f70282556"
     );
     assert_eq!(Row::decode(&row.encode()), Some(row));
@@ -148,7 +148,7 @@ fn hourly_rows_events_and_keys_keep_their_format() {
     };
     day.metrics.entry("t".to_owned()).or_default()[8] = summary;
     assert_eq!(
-        hex::encode(&day.encode(&mut Dictionary::default())),
+        hex::encode(day.encode(&mut Dictionary::default())),
         "8002904e010b800206002801920401ee0a"
     );
 

@@ -165,7 +165,7 @@ pub(crate) async fn record(
         }
         match classify_outcome(&act, status, told) {
             AuditOutcome::Changed if !is_report(&entry) => {
-                audit.write(entry, payer.as_deref()).await
+                audit.write(entry, payer.as_deref()).await;
             },
             AuditOutcome::Refused => audit.journal.record_denial(entry),
             AuditOutcome::Changed | AuditOutcome::Nothing => {},

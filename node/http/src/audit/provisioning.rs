@@ -3,7 +3,7 @@
 use axum::response::Response;
 use serde_json::json;
 use umbel_services::{
-    certificates::{EnrolmentMethod, REQUESTS},
+    certificates::{EnrolmentMethod, PROVISIONING_REQUESTS},
     provisioning::enrolment::EnrolmentError,
 };
 
@@ -28,7 +28,7 @@ pub(super) fn annotate_response(answer: &mut Response, door: EnrolmentMethod) {
             json!({ "door": door.as_str(), "code": "InvalidPayload" }),
         ),
     };
-    metrics::counter!(REQUESTS, "outcome" => outcome).increment(1);
+    metrics::counter!(PROVISIONING_REQUESTS, "outcome" => outcome).increment(1);
     answer
         .extensions_mut()
         .insert(Change::created(&to_fields(&said)));

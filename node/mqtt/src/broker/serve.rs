@@ -38,7 +38,7 @@ impl Broker {
                 drop(self.routing.handle_deliver(from, &deliver));
             },
             PeerNotification::Routes(routes::RouteNotification::Pick(pick)) => {
-                drop(self.routing.handle_pick(from, pick))
+                drop(self.routing.handle_pick(from, pick));
             },
             PeerNotification::Routes(routes::RouteNotification::Evict {
                 client,
@@ -46,7 +46,7 @@ impl Broker {
                 reason,
             }) => self.connections.evict_local(&client, epoch, reason.into()),
             PeerNotification::Home(home::SessionNotification::Push(push)) => {
-                self.connections.on_push(from, *push)
+                self.connections.on_push(from, *push);
             },
             PeerNotification::Home(home::SessionNotification::Acked(acked)) => {
                 for one in acked {
@@ -54,10 +54,10 @@ impl Broker {
                 }
             },
             PeerNotification::Home(home::SessionNotification::Detach(speaker, sent)) => {
-                self.sessions.on_detach(&speaker, sent)
+                self.sessions.on_detach(&speaker, sent);
             },
             PeerNotification::Home(home::SessionNotification::Ended(speaker)) => {
-                self.connections.on_proxy_superseded(&speaker)
+                self.connections.on_proxy_superseded(&speaker);
             },
         }
     }

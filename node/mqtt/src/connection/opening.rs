@@ -237,13 +237,13 @@ async fn reject_without_connect<S: Stream, G: Admission>(
     let address = peer.address.ip();
     match why {
         ReadConnectError::Abandoned => {
-            edge.record_refusal(Refusal::Abandoned, address, &"before connect")
+            edge.record_refusal(Refusal::Abandoned, address, &"before connect");
         },
         ReadConnectError::Evicted => {
-            edge.record_refusal(Refusal::HalfOpenEvicted, address, &"before connect")
+            edge.record_refusal(Refusal::HalfOpenEvicted, address, &"before connect");
         },
         ReadConnectError::TimedOut => {
-            edge.record_refusal(Refusal::Timeout, address, &"before connect")
+            edge.record_refusal(Refusal::Timeout, address, &"before connect");
         },
         ReadConnectError::Malformed(malformed) => {
             edge.record_malformed(malformed, address, "");

@@ -35,7 +35,7 @@ pub fn stream(cluster: ClusterService, key: Option<WrappedKey>, now: Timestamp) 
         match writer.run(key, now).await {
             Ok(()) => tracing::info!("backup complete"),
             Err(BackupWriteError::ClientDisconnected) => {
-                tracing::warn!("backup aborted: the client disconnected")
+                tracing::warn!("backup aborted: the client disconnected");
             },
             Err(BackupWriteError::Failed(why)) => {
                 tracing::warn!(%why, "backup failed");

@@ -186,7 +186,7 @@ impl PendingMessages {
         for channel in channels.filter(|channel| channel.cameras.contains(&occasion)) {
             match news {
                 CameraUpdate::Activity(_, event) => {
-                    self.handle_activity(channel.name, occasion, event)
+                    self.handle_activity(channel.name, occasion, event);
                 },
                 CameraUpdate::Connection(..) if self.is_full() => {},
                 CameraUpdate::Connection(camera, is_online, at) => {

@@ -17,7 +17,7 @@ use umbel_pki::SigningRequest;
 use crate::error::{Kind, ServiceError};
 
 /// Provisioning requests by `outcome`: accepted, waiting, or the error code.
-pub const REQUESTS: &str = "umbel_provisioning_requests_total";
+pub const PROVISIONING_REQUESTS: &str = "umbel_provisioning_requests_total";
 
 /// The method by which a device obtains its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

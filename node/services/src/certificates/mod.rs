@@ -50,8 +50,8 @@ pub use self::{
     ca_registration::RegisteringCa,
     ca_selection::CatalogCa,
     issuance::{
-        EnrolmentMethod, IssuanceError, PendingCertificate, REQUESTS, RecentEnrolments,
-        SignedCertificate, SigningOrder, UnattachedCertificate,
+        EnrolmentMethod, IssuanceError, PROVISIONING_REQUESTS, PendingCertificate,
+        RecentEnrolments, SignedCertificate, SigningOrder, UnattachedCertificate,
     },
     issuer::CertificateIssuer,
     parse::parse_certificate_record,

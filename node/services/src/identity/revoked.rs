@@ -79,7 +79,7 @@ impl AccessControl {
         let (now, mut is_revoked) = (self.clock.wall(), false);
         if let Some(list) = self.revoked.get() {
             list.with_revocations(&mut |revoked| {
-                is_revoked = revoked.is_device_banned(device, now)
+                is_revoked = revoked.is_device_banned(device, now);
             });
         }
         is_revoked

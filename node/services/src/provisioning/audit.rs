@@ -22,7 +22,7 @@ use umbel_mqtt::broker::Requester;
 use super::{enrolment::EnrolmentError, error::ProvisioningError};
 use crate::{
     Services,
-    certificates::{EnrolmentMethod, REQUESTS},
+    certificates::{EnrolmentMethod, PROVISIONING_REQUESTS},
 };
 
 /// Delay before repeated rejections are summarized, just after their one-minute window.
@@ -30,10 +30,10 @@ const SUMMARY_DELAY: Duration = Duration::from_secs(61);
 
 pub(super) fn describe() {
     describe_counter!(
-        REQUESTS,
+        PROVISIONING_REQUESTS,
         "Provisioning requests across all methods, by outcome (accepted, waiting, or the error code)"
     );
-    counter!(REQUESTS, "outcome" => "accepted").increment(0);
+    counter!(PROVISIONING_REQUESTS, "outcome" => "accepted").increment(0);
 }
 
 pub(super) struct ProvisioningLog {
@@ -56,7 +56,7 @@ impl ProvisioningLog {
 
     /// Records successful provisioning by claim.
     pub(super) fn record_provisioned(&self, asker: &Requester, template: &Name, device: &DeviceId) {
-        counter!(REQUESTS, "outcome" => "accepted").increment(1);
+        counter!(PROVISIONING_REQUESTS, "outcome" => "accepted").increment(1);
         let said =
             json!({ "door": EnrolmentMethod::Claim.as_str(), "template": template.as_str() })
                 .to_string();
@@ -79,7 +79,7 @@ impl ProvisioningLog {
         name: Option<&Name>,
         refusal: &ProvisioningError,
     ) {
-        counter!(REQUESTS, "outcome" => refusal.code).increment(1);
+        counter!(PROVISIONING_REQUESTS, "outcome" => refusal.code).increment(1);
         let said = json!({ "door": door.as_str(), "code": refusal.code, "why": refusal.why });
         let kind = if door == EnrolmentMethod::FirstConnect {
             "authority"
@@ -112,7 +112,7 @@ impl ProvisioningLog {
         } else {
             "waiting"
         };
-        counter!(REQUESTS, "outcome" => outcome).increment(1);
+        counter!(PROVISIONING_REQUESTS, "outcome" => outcome).increment(1);
         let said = json!({ "door": EnrolmentMethod::FirstConnect.as_str(), "authority": authority.as_str(), "outcome": outcome }).to_string();
         let device = device.map(|device| device.as_str().to_owned());
         let certificate = asker.principal.as_ref().to_owned();
@@ -152,7 +152,7 @@ impl ProvisioningLog {
                 json!({ "door": door, "code": declined.code(), "why": declined.why }),
             ),
         };
-        counter!(REQUESTS, "outcome" => label).increment(1);
+        counter!(PROVISIONING_REQUESTS, "outcome" => label).increment(1);
         let device = device.map(|device| device.as_str().to_owned());
         let entry = self.anonymous(status).map(|entry| Entry {
             // Repeats are aggregated per claimed device ID.

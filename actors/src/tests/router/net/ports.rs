@@ -129,7 +129,7 @@ impl Peers for FakeTransport {
     }
 
     fn notify(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError> {
-        drop(self.request(node, request, Duration::from_secs(5)));
+        drop(self.call(node, request, Duration::from_secs(5)));
         self.to(node).map(|_| ())
     }
 }

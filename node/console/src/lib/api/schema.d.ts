@@ -4057,9 +4057,9 @@ export interface components {
         };
         /** @description An alert: one problem that needs attention. */
         Alert: {
-            /** @description Who acknowledged the alert. */
+            /** @description The user or token that acknowledged the alert. */
             acknowledged_by?: string | null;
-            /** @description What the alert is grouped by: a device field, `rollout`, `stream`, `sink` or `site`. */
+            /** @description The grouping key of the alert: a device field, `rollout`, `stream`, `sink` or `site`. */
             by?: string | null;
             /** @description `ours` if the cluster caused the problem, `theirs` if the devices or their networks did. */
             cause?: string | null;
@@ -4169,7 +4169,10 @@ export interface components {
         AlertRuleResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -4295,7 +4298,7 @@ export interface components {
              */
             stream?: string;
             /**
-             * @description What the rule monitors. `offline`, `query`, `metric` and `absent` count devices.
+             * @description The type of the rule. `offline`, `query`, `metric` and `absent` count devices.
              * @example offline
              */
             type: string;
@@ -4326,7 +4329,7 @@ export interface components {
         AlertStep: {
             /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description Who made the change, if it was manual. */
+            /** @description The user or token that made the change, if it was manual. */
             by?: string | null;
             /** @description The finding or the comment. */
             detail?: string | null;
@@ -4447,7 +4450,10 @@ export interface components {
         AuthorityResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -4564,7 +4570,10 @@ export interface components {
             name: string;
             /** @description Whether a policy with the same name replaces this one. */
             overridable: boolean;
-            /** @description What replaces the policy: `catalog`, or the path of a file on the responding node. */
+            /**
+             * @description The source that overrides the policy: `catalog`, or the path of a file on the responding
+             *     node.
+             */
             overridden_by?: string | null;
             /** @description The policy document. */
             spec: Record<string, unknown>;
@@ -4801,7 +4810,10 @@ export interface components {
         ChannelResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -5132,7 +5144,10 @@ export interface components {
         CommandResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -5229,7 +5244,10 @@ export interface components {
         ConfigurationResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -5664,8 +5682,9 @@ export interface components {
             /** @description The current time on the node. */
             at: components["schemas"]["Moment"];
             /**
-             * @description What changed: `catalog`, and `presence` if the device counts by state changed. With `client`: `catalog` and the kinds of
-             *     the client's events, or all kinds if events might have been lost.
+             * @description The kinds of changes: `catalog`, and `presence` if the device counts by state changed. With
+             *     `client`: `catalog` and the kinds of the client's events, or all kinds if events might have
+             *     been lost.
              */
             changed: string[];
             /** @description With `client`: up to 100 of the client's latest events. */
@@ -6003,7 +6022,10 @@ export interface components {
         GroupResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -6706,7 +6728,10 @@ export interface components {
         PolicyResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -6759,7 +6784,7 @@ export interface components {
         };
         /** @description RFC 9457 problem details, `application/problem+json`. */
         Problem: {
-            /** @description What prevents a deletion: up to 100 dependents that the caller may read. */
+            /** @description Up to 100 dependents that prevent a deletion and that the caller may read. */
             dependents?: components["schemas"]["Dependent"][];
             /** @description A description of this occurrence of the problem. */
             detail?: string | null;
@@ -6799,7 +6824,7 @@ export interface components {
         };
         /** @description A command of a profile. */
         ProfileCommand: {
-            /** @description What the command does. */
+            /** @description Description of the command. */
             description?: string | null;
             /** @description The command name. */
             name: string;
@@ -6937,7 +6962,10 @@ export interface components {
         ProfileResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -7228,7 +7256,10 @@ export interface components {
         RoleResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -7307,7 +7338,10 @@ export interface components {
         RolloutResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -7420,7 +7454,7 @@ export interface components {
             stages: number;
             /** @description `draft`, `scheduled`, `running`, `paused`, `aborting`, `aborted`, `rolling_back`, `rolled_back` or `done`. */
             state: string;
-            /** @description What the rollout is waiting for. */
+            /** @description The condition that the rollout is waiting for. */
             waits_for?: string | null;
         };
         /** @description A list of rollout statuses. */
@@ -7434,7 +7468,7 @@ export interface components {
         RolloutTransition: {
             /** @description The timestamp. */
             at: components["schemas"]["Moment"];
-            /** @description Who requested the change. `$umbel` is the cluster itself. */
+            /** @description The user or token that requested the change. `$umbel` is the cluster itself. */
             by: string;
             /** @description The reason. */
             reason?: string | null;
@@ -7505,7 +7539,10 @@ export interface components {
         SettingResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -7692,7 +7729,10 @@ export interface components {
         SilenceResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -7790,7 +7830,10 @@ export interface components {
         SinkResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -8022,7 +8065,7 @@ export interface components {
         };
         /** @description The result of a connection test. */
         SinkTest: {
-            /** @description What the test verified, or why it failed. */
+            /** @description A description of the successful test, or the cause of the failure. */
             detail: string;
             /**
              * Format: int64
@@ -8138,7 +8181,10 @@ export interface components {
         SiteResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -8225,7 +8271,7 @@ export interface components {
         SiteWrite: {
             /** @description The time of the write, by the clock of that side. */
             at: components["schemas"]["Moment"];
-            /** @description Where the write was made: `site` or `cloud`. */
+            /** @description The side that made the write: `site` or `cloud`. */
             end: string;
             /** @description The written value. Null for a deletion. For an enrollment, only a fingerprint. */
             value?: unknown;
@@ -8385,7 +8431,10 @@ export interface components {
         StreamResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -8632,7 +8681,10 @@ export interface components {
         TemplateResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -8704,7 +8756,7 @@ export interface components {
              */
             per_minute?: number;
             /**
-             * @description Policies that every device gets in addition to those in the document.
+             * @description Policies attached to every device, besides those in the document.
              * @example [
              *       "device"
              *     ]
@@ -8806,7 +8858,10 @@ export interface components {
         TokenResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -8954,7 +9009,10 @@ export interface components {
         TypeResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64
@@ -9085,7 +9143,10 @@ export interface components {
         UserResource: {
             /** @description When the resource was last changed. */
             changed_at: components["schemas"]["Moment"];
-            /** @description Who made the last change. `local` is a program on a node's machine that did not have to authenticate. */
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
             changed_by: string;
             /**
              * Format: int64

@@ -73,7 +73,7 @@ fn read_directory(folder: &Path, found: &mut Vec<SourceDocument>) -> Result<(), 
             continue;
         }
         if path.is_dir() {
-            self::read_directory(&path, found)?;
+            read_directory(&path, found)?;
         } else if EXTENSIONS.iter().any(|known| ending == *known) {
             read_file(&path, found)?;
         } else if looks_like_resource_file(&name) {

@@ -78,7 +78,7 @@ impl Reader {
                     said.extend(client.try_send(answer)?);
                 },
                 ServerPacket::PubRel(id, _) => {
-                    said.extend(client.try_send(Packet::PubComp(ack(id)))?)
+                    said.extend(client.try_send(Packet::PubComp(ack(id)))?);
                 },
                 other => panic!("{other:?}"),
             }

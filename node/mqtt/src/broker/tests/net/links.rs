@@ -128,7 +128,7 @@ async fn carry(
         };
         match parcel {
             LinkMessage::Notification(bytes) => {
-                broker.handle_notification(way.0, decode::<PeerNotification>(&bytes))
+                broker.handle_notification(way.0, decode::<PeerNotification>(&bytes));
             },
             LinkMessage::Request(bytes, answer) => {
                 let mut served = broker.handle_request(way.0, decode::<PeerRequest>(&bytes));
