@@ -54,7 +54,7 @@ pub enum Meta {
     Purged = 2,
     /// The log id up to which the group committed.
     Committed = 3,
-    /// The last checkpoint of the state store (a [`crate::state::Mark`]).
+    /// The last checkpoint of the state store (a [`crate::state::AppliedMark`]).
     Checkpoint = 4,
     /// Node-wide: the number of process starts.
     Lives = 5,

@@ -76,7 +76,7 @@ pub(crate) struct Applied {
 }
 
 impl Applied {
-    /// The bytes kept as the `meta` of a [`umbel_storage::state::Mark`].
+    /// The bytes kept as the `meta` of a [`umbel_storage::state::AppliedMark`].
     pub(crate) fn encode(&self) -> Result<Vec<u8>, EncodeError> {
         codec::encode_meta((
             self.id.as_ref().map(stored_id),

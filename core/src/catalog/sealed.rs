@@ -23,7 +23,7 @@ pub trait Cipher {
 
 impl Kind {
     /// Returns the spec fields that determine where secrets are sent and which servers are trusted.
-    /// [`seal`] encrypts the secrets of kinds that have such fields.
+    /// [`encrypt_secrets`] encrypts the secrets of kinds that have such fields.
     pub fn destination_fields(self) -> &'static [&'static str] {
         const KINDS: &[(Kind, &[&str])] = &[
             (Kind::Sink, &["type", "url", "brokers", "tls", "ca", "sasl"]),

@@ -4,8 +4,8 @@
 //! operations and produces [`Changes`]: rows for one commit, then messages and effects.
 //!
 //! Automatic transitions (joining, cancellation, timeouts, rollback) come from reconciling an
-//! execution with its rollout, its device and the time ([`review`]), so a new owner needs only the
-//! rows. [`jobs`] and [`commands`] implement the device protocols.
+//! execution with its rollout, its device and the time ([`super::reconcile`]), so a new owner needs only the
+//! rows. [`super::jobs`] and [`super::commands`] implement the device protocols.
 
 pub use super::{
     batch::{Batch, Changes, Context, RowReadError, Store},

@@ -1,9 +1,9 @@
 //! Who asks, and what they may do.
 //!
 //! A request is somebody's before a handler sees it: the guard finds out whose, from a token, a session, a device's
-//! certificate, or because it came in where nobody has to say, and puts the [`Principal`] into its extensions
+//! certificate, or because it came in where nobody has to say, and puts the `Principal` into its extensions
 //! (`authenticate`). Then it looks up what the route needs (its `RoutePolicy`) and whether that somebody has it (`authorize`). What a right
-//! leaves out of lists and streams is for their handlers ([`Scope`]). Who there is, and what proves it, is decided behind
+//! leaves out of lists and streams is for their handlers (`Scope`). Who there is, and what proves it, is decided behind
 //! [`Gatekeeper`].
 
 mod authenticate;

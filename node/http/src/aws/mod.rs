@@ -113,7 +113,7 @@ pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
     Some(AwsError::new(Exception::UnknownOperation, why))
 }
 
-/// Adds the [`Caller`] to the request's extensions.
+/// Adds the caller to the request's extensions.
 async fn authenticate(
     State(identify): State<Arc<AccessControl>>,
     peer: Option<Extension<Peer>>,
