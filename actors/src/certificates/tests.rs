@@ -392,7 +392,7 @@ async fn certificate_row_encoding_is_stable() {
             ..kept
         },
     );
-    assert_eq!(hex::encode(&fixed.expect("encodes")), ROW);
+    assert_eq!(hex::encode(fixed.expect("encodes")), ROW);
     let id = "01".repeat(32);
     assert_eq!(rows(Table::Certificate)[0].0, id);
     let assigned = (format!("63616d2d3100{id}"), "01".to_owned());

@@ -231,7 +231,6 @@ fn count_requests() -> Vec<FleetRequest> {
     }))]
 }
 
-#[expect(clippy::too_many_lines, reason = "one sample per variant")]
 fn sample_responses() -> Vec<FleetResponse> {
     let client = client("c");
     vec![

@@ -12,7 +12,7 @@ use umbel_core::{
     ids::{DeviceId, Name},
     time::Timestamp,
 };
-use umbel_pki::SigningRequest;
+use umbel_pki::{SignerError, SigningRequest};
 
 use crate::error::{Kind, ServiceError};
 

@@ -17,8 +17,8 @@ use umbel_core::{
     ids::{DeviceId, Name},
 };
 use umbel_pki::{
-    CertificateIdentity, NewKey, SignerError, SigningRequest, ValidityPeriod, certificate_id,
-    load_certificates, public_key_pem,
+    CertificateIdentity, NewKey, SigningRequest, ValidityPeriod, certificate_id, load_certificates,
+    public_key_pem,
 };
 
 use super::{
