@@ -26,7 +26,7 @@ const ABANDONED_MAX: usize = 4_096;
 #[derive(Default)]
 struct TransientState {
     opening: u32,
-    /// Pending connects up to this epoch must fail, because an owner was told that the gateway does
+    /// Pending connects up to this epoch must fail, because the gateway reported to an owner that it does
     /// not hold them.
     disclaimed: SessionEpoch,
     /// An abandoned connect with an unknown outcome.
@@ -105,7 +105,7 @@ pub(crate) struct ConnectGuard<'a> {
     client: &'a ClientId,
 }
 
-/// An owner was told that the gateway does not hold this connection, so the connect must fail.
+/// The gateway reported that it does not hold this connection, so the connect must fail.
 #[derive(Debug)]
 pub(crate) struct Disclaimed;
 

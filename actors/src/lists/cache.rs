@@ -67,7 +67,7 @@ pub(crate) struct Manifests {
 }
 
 impl Manifests {
-    /// Takes a list out, if it is cached. One that is not put back is read anew.
+    /// Removes a list from the cache. Unless the caller puts it back, the next read reloads it.
     pub(crate) fn take(&mut self, list: &ListId) -> Option<Cached> {
         let at = self.lists.iter().position(|(known, _)| known == list)?;
         self.lists.remove(at).map(|(_, cached)| cached)

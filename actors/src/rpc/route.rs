@@ -45,7 +45,7 @@ impl Timing {
     }
 }
 
-/// Where a shard is served.
+/// The route to the owner of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     Local,
