@@ -58,6 +58,11 @@ fn configurations_and_rollouts_are_visible_if_they_apply_to_the_scope() {
     let aws = |path| fleet.aws(&hq, ("GET", path), &[], &json!({}));
     assert_eq!(aws("/jobs").json()["jobs"].as_array().unwrap().len(), 2);
     assert_eq!(aws("/jobs/by-name/job-document").status, 404);
+    for (job, status) in [("both", 200), ("by-name", 404)] {
+        let path = format!("/tags?resourceArn=arn%3Aaws%3Aiot%3Ar%3A0%3Ajob%2F{job}");
+        let response = fleet.aws(&hq, ("GET", &path), &[], &json!({}));
+        assert_eq!(response.status, status, "{job}");
+    }
     let job = aws("/jobs/both").text();
     assert!(
         job.contains("hq-door") && !job.contains("plant-door"),
@@ -145,4 +150,16 @@ fn the_content_of_dead_letters_needs_permission_to_read_events() {
         "{seen}"
     );
     assert_eq!(letters(&fleet.hq_operator()).status, 403);
+}
+
+#[test]
+fn both_apis_need_the_delete_permission_for_jobs_and_commands() {
+    let fleet = Fleet::start();
+    let rights = json!([{"kinds": ["*"], "verbs": ["read", "write"]}]);
+    fleet.define("roles/writer", &json!({ "rights": rights }));
+    let (writer, empty) = (fleet.token("writer", "writer", None), json!({}));
+    for (api, aws) in [("rollouts/x", "/jobs/x"), ("commands/x", "/commands/x")] {
+        assert_eq!(fleet.request_as(&writer, "DELETE", api, &empty).status, 403);
+        assert_eq!(fleet.aws(&writer, ("DELETE", aws), &[], &empty).status, 403);
+    }
 }

@@ -39,7 +39,7 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
         PATCH "/commands/{name}" => update,
             Scoped(Catalog(Kind::Command), Write), ("command", "change");
         DELETE "/commands/{name}" => delete,
-            Scoped(Catalog(Kind::Command), Write), ("command", "delete");
+            Scoped(Catalog(Kind::Command), Delete), ("command", "delete");
     }
 }
 

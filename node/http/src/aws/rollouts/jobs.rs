@@ -57,7 +57,7 @@ pub(in crate::aws) fn routes() -> Vec<Route> {
         PATCH "/jobs/{name}" => update,
             Scoped(Catalog(Kind::Rollout), Write), ("rollout", "change");
         DELETE "/jobs/{name}" => delete,
-            Scoped(Catalog(Kind::Rollout), Write), ("rollout", "delete");
+            Scoped(Catalog(Kind::Rollout), Delete), ("rollout", "delete");
         GET "/jobs/{name}/job-document" => document, Scoped(Catalog(Kind::Rollout), Read);
         PUT "/jobs/{name}/cancel" => cancel,
             Scoped(Catalog(Kind::Rollout), Write), ("rollout", "abort");

@@ -15,7 +15,7 @@ use umbel_core::{
     catalog,
     ids::{self, DeviceId},
 };
-use umbel_services::json::spec_fields;
+use umbel_services::{access::visibility::is_visible, json::spec_fields};
 
 use super::{
     call::Call,
@@ -177,8 +177,11 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
             Value::Object(store::get(&call, sort, &name).await?)
         },
         TagTarget::InSpec(sort, name) => {
-            sort.authorize(&call, Verb::Read)?;
-            let (_, one) = sort.require(&call, &name)?;
+            let scope = call.authorize(Verb::Read, Area::Catalog(sort.kind))?;
+            let (id, one) = sort.require(&call, &name)?;
+            if !is_visible(&call.services, &scope, (sort.kind, &id), &one).await? {
+                return Err(sort.unknown(&name));
+            }
             let place = if is_annotated(sort) {
                 "/annotations/tags"
             } else {
