@@ -125,7 +125,7 @@ impl Http {
     /// Sends a bearer token with each request.
     pub(crate) fn with_token(self, token: &str) -> Result<Self> {
         if !self.server.is_private() {
-            let reason = "over http:// everybody on the way could read it; use https://";
+            let reason = "http:// would send it unencrypted; use https://";
             return Err(Error::invalid("the token", reason));
         }
         self.with_header("authorization", &format!("Bearer {}", token.trim()))

@@ -4,7 +4,7 @@
 //! modules read user input or report state.
 
 mod backup;
-mod cautions;
+mod warnings;
 pub mod cli;
 pub mod clock;
 pub mod compose;

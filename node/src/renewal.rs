@@ -19,7 +19,7 @@ use umbel_pki::{
 };
 use umbel_services::certificates::Signers;
 
-use crate::{cautions, compose::TlsListeners, config::Config};
+use crate::{warnings, compose::TlsListeners, config::Config};
 
 /// Folder below the data folder.
 const FOLDER: &str = "certificates";
@@ -69,11 +69,11 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
     for file in files(&config) {
         let place = file.display().to_string();
         match renew(&config.node.data_dir, file, signers) {
-            Ok(None) => cautions::not_renewed(&place, None),
+            Ok(None) => warnings::not_renewed(&place, None),
             Ok(Some(certificate)) => renewed.push((place, certificate)),
             Err(why) => {
                 tracing::warn!(place, why, "cannot renew the server certificate yet");
-                cautions::not_renewed(&place, Some(why));
+                warnings::not_renewed(&place, Some(why));
             },
         }
     }
@@ -86,8 +86,8 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
     }
     for (place, certificate) in renewed {
         tracing::info!(place, "server certificate renewed");
-        cautions::renewed("server", &certificate);
-        cautions::not_renewed(&place, None);
+        warnings::renewed("server", &certificate);
+        warnings::not_renewed(&place, None);
     }
 }
 

@@ -21,7 +21,7 @@ use umbel_ctl::{
 };
 
 use crate::{
-    backup, cautions,
+    backup, warnings,
     cli::{
         Cli, ClusterCommand, Command, ConfigCommand, DevArgs, NodeArgs, RestoreArgs, UserCommand,
     },
@@ -160,8 +160,8 @@ async fn check(path: Option<&Path>) -> Result<ExitCode, ExitCode> {
     for to_do in to_do.map_err(|unfit| refused(&unfit))? {
         print_error(format_args!("to do: {to_do}"));
     }
-    for caution in cautions::collect_warnings(&loaded.config, SystemClock::start().wall()) {
-        print_error(format_args!("warning: {caution}"));
+    for warning in warnings::collect_warnings(&loaded.config, SystemClock::start().wall()) {
+        print_error(format_args!("warning: {warning}"));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -455,8 +455,8 @@ fn warn_of_owner(data_dir: &Path) -> bool {
 }
 
 fn log_config_warnings(config: &Config) {
-    for caution in cautions::collect_warnings(config, SystemClock::start().wall()) {
-        tracing::warn!("{caution}");
+    for warning in warnings::collect_warnings(config, SystemClock::start().wall()) {
+        tracing::warn!("{warning}");
     }
 }
 

@@ -121,3 +121,25 @@ fn the_http_api_and_the_aws_api_do_not_import_each_other() {
     assert!(!graph["api"].contains("aws"));
     assert!(!graph["aws"].contains("api"));
 }
+
+#[test]
+fn a_feature_has_at_most_one_folder_in_each_layer() {
+    const LAYERS: [&str; 6] = [
+        "core/src",
+        "actors/src",
+        "node/services/src",
+        "node/http/src/api",
+        "node/http/src/aws",
+        "node/ctl/src/commands",
+    ];
+    const FEATURES: [&str; 5] = ["rollouts", "alerts", "certificates", "sites", "events"];
+    for path in sources() {
+        let name = path.strip_prefix(root()).unwrap().to_str().unwrap();
+        for feature in FEATURES {
+            if let Some((layer, _)) = name.split_once(&format!("/{feature}/")) {
+                let is_allowed = LAYERS.contains(&layer) || layer.contains("tests");
+                assert!(is_allowed, "{name} is outside the folders of {feature}");
+            }
+        }
+    }
+}

@@ -55,8 +55,8 @@ fn dependency_graph() -> BTreeMap<String, Vec<String>> {
 }
 
 #[test]
-fn each_library_stays_in_its_room() {
-    let rooms: &[(&str, &[&str])] = &[
+fn major_libraries_are_used_only_by_their_crates() {
+    let libraries: &[(&str, &[&str])] = &[
         ("sled", &["umbel-storage"]),
         ("raft-engine", &["umbel-storage"]),
         ("bincode", &["umbel-storage", "umbel-cluster"]),
@@ -83,9 +83,9 @@ fn each_library_stays_in_its_room() {
             ],
         ),
     ];
-    let arrows = dependency_graph();
-    for (library, allowed) in rooms {
-        for (package, uses) in &arrows {
+    let graph = dependency_graph();
+    for (library, allowed) in libraries {
+        for (package, uses) in &graph {
             let inside = allowed.contains(&package.as_str()) || package == "umbel-fuzz";
             assert!(
                 inside || !uses.iter().any(|used| used == library),
@@ -95,7 +95,7 @@ fn each_library_stays_in_its_room() {
     }
     for absent in ["tokio", "tracing", "rand", "metrics"] {
         assert!(
-            !arrows["umbel-core"].iter().any(|used| used == absent),
+            !graph["umbel-core"].iter().any(|used| used == absent),
             "core uses {absent}"
         );
     }

@@ -24,7 +24,7 @@ pub(crate) type ClientEntry = (u32, Digest);
 
 /// Client counts by incarnation number.
 #[derive(Debug, Default)]
-pub(crate) struct Headcount(Mutex<Counted>);
+pub(crate) struct GatewayCounts(Mutex<Counted>);
 
 #[derive(Debug, Default)]
 struct Counted {
@@ -32,7 +32,7 @@ struct Counted {
     arrivals: u64,
 }
 
-impl Headcount {
+impl GatewayCounts {
     pub(crate) fn get(&self, life: u32) -> GatewayClients {
         let counted = self.0.lock();
         counted.lives.get(&life).copied().unwrap_or_default()
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn replacing_one_client_with_another_is_detected() {
-        let count = Headcount::default();
+        let count = GatewayCounts::default();
         let [first, second, third] = [const { Cell::new(NO_INCARNATION) }; 3];
         let moves = |client: &Cell<u32>, to| {
             count.update(|| (client.get(), Digest::default()), || client.set(to));

@@ -19,12 +19,12 @@ const PRESENCES: [Presence; 4] = [
 
 /// The running totals.
 #[derive(Debug, Default)]
-pub(crate) struct Census {
+pub(crate) struct PresenceTotals {
     devices: [AtomicI64; 4],
     apps: [AtomicI64; 4],
 }
 
-impl Census {
+impl PresenceTotals {
     /// Moves a client between buckets. `None` means not counted.
     pub(crate) fn moved(&self, from: Option<CensusBucket>, to: Option<CensusBucket>) {
         if from == to {

@@ -107,7 +107,7 @@ pub(crate) struct ConnectGuard<'a> {
 
 /// The gateway reported that it does not hold this connection, so the connect must fail.
 #[derive(Debug)]
-pub(crate) struct Disclaimed;
+pub(crate) struct ConnectionNotHeld;
 
 impl Gateway {
     pub(crate) fn new(shards: usize) -> Self {
@@ -324,11 +324,11 @@ impl ConnectGuard<'_> {
         &self,
         epoch: SessionEpoch,
         now: Tick,
-    ) -> Result<Arc<LastActivity>, Disclaimed> {
+    ) -> Result<Arc<LastActivity>, ConnectionNotHeld> {
         let mut clients = self.clients.lock();
         let entry = clients.entry(self.client);
         if epoch <= entry.disclaimed {
-            return Err(Disclaimed);
+            return Err(ConnectionNotHeld);
         }
         let beat = Arc::new(LastActivity::default());
         // The connect already counts as activity at the owner.

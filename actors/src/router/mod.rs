@@ -35,7 +35,7 @@ use crate::{
     gateway::{
         activity::{ActivityHandle, OpenedSession},
         concurrency::ShardLimiter,
-        connections::{Disclaimed, Gateway},
+        connections::{ConnectionNotHeld, Gateway},
         reconciliation::GatewayTasks,
         rpc::{MarkConnectionLost, OpenSession, RecordClientError, RecordDisconnects},
     },
@@ -220,7 +220,7 @@ impl FleetRouter {
         let held = opened.and_then(|opened| {
             let now = inner.fleet.common.clock.tick();
             let beat = opening.complete(opened.epoch, now);
-            beat.map(|beat| (opened, beat)).map_err(|Disclaimed| {
+            beat.map(|beat| (opened, beat)).map_err(|ConnectionNotHeld| {
                 is_superseded = true; // a newer connection took over
                 Refused::Unknown
             })

@@ -30,7 +30,7 @@ use crate::{
         congestion::{CongestionWindow, WindowLimits},
         incarnations::Incarnations,
         lost_gateways::Departures,
-        presence_counts::Census,
+        presence_counts::PresenceTotals,
         takeover_limit::TakeoverLimiter,
         wills::Wills,
     },
@@ -79,7 +79,7 @@ pub(crate) struct Common {
     pub(crate) moves: watch::Sender<u64>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) meters: Meters,
-    pub(crate) census: Census,
+    pub(crate) census: PresenceTotals,
     pub(crate) in_flight: Arc<PermitPool>,
     /// Limits in-flight connects.
     pub(crate) connects: CongestionWindow,
@@ -108,7 +108,7 @@ impl Common {
         Arc::new(Self {
             feed: Arc::new(Feed::new(config.feed_capacity, clock.wall())),
             meters: Meters::new(),
-            census: Census::default(),
+            census: PresenceTotals::default(),
             in_flight: PermitPool::new(config.node_in_flight_max),
             connects: CongestionWindow::new(CONNECT_LIMITS),
             awake: PermitPool::new(config.awake_max),

@@ -40,7 +40,7 @@ use crate::{
     bookkeeping::{
         admission::PermitPool,
         deduplication::DedupIndex,
-        gateway_counts::Headcount,
+        gateway_counts::GatewayCounts,
         gateway_sweep::GatewaySweeps,
         lease_gaps::LeaseLapse,
         lost_gateways::ShardUptime,
@@ -79,7 +79,7 @@ pub(crate) struct Shard {
     /// Gateway sweeps in progress.
     pub(crate) rolls: GatewaySweeps,
     /// Number of clients per gateway.
-    pub(crate) headcount: Headcount,
+    pub(crate) headcount: GatewayCounts,
     /// Devices with a write whose outcome is unknown.
     pub(crate) unsettled: InDoubtDevices,
     /// Search index of the shard's devices.
@@ -129,7 +129,7 @@ impl Shard {
             applied: Arc::default(),
             executions: Inbox::default(),
             rolls: GatewaySweeps::default(),
-            headcount: Headcount::default(),
+            headcount: GatewayCounts::default(),
             unsettled: InDoubtDevices::default(),
             index: RwLock::default(),
             tick_origin: AtomicU64::new(0),

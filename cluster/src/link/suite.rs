@@ -241,7 +241,7 @@ async fn a_refusal_brings_the_handlers_words<W: TestNetwork>() {
     assert_eq!(refused, Err(PeerError::Refused { node: B, why }));
 }
 
-async fn a_service_nobody_serves_refuses<W: TestNetwork>() {
+async fn a_service_without_a_handler_rejects_requests<W: TestNetwork>() {
     let (_world, _a, b) = pair::<W>(Limits::default(), &Recorder::new(true)).await;
     let refused = send_request(&*b, A, Service::Fleet, "hello").await;
     assert!(matches!(refused, Err(PeerError::Refused { node: A, .. })));
@@ -496,7 +496,7 @@ suites!((
     what_is_sent_through_one_service_arrives_in_order,
     answers_overtake_each_other,
     a_refusal_brings_the_handlers_words,
-    a_service_nobody_serves_refuses,
+    a_service_without_a_handler_rejects_requests,
     a_handler_that_panics_leaves_the_outcome_unknown_and_the_link_alive,
     a_deadline_that_passes_leaves_the_outcome_unknown,
     nothing_is_sent_to_who_is_not_connected,

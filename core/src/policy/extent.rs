@@ -27,7 +27,7 @@ pub enum Holder<'a> {
 
 /// An allowed action on resources that can belong to other devices.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Overreach {
+pub(crate) struct CrossDeviceGrant {
     pub(crate) action: Action,
     /// The resources include `$aws/` topics, which lead to shadows and jobs.
     pub(crate) includes_aws: bool,
@@ -37,7 +37,7 @@ pub(crate) struct Overreach {
 
 impl Policy {
     /// Lists what the `Allow` statements grant beyond the holder's own device. Ignores `Deny`, so it never reports too little.
-    pub(crate) fn overreach(&self, holder: Holder<'_>) -> Vec<Overreach> {
+    pub(crate) fn overreach(&self, holder: Holder<'_>) -> Vec<CrossDeviceGrant> {
         let mut found = Vec::new();
         for statement in self.statements().iter().filter(|one| one.allow) {
             for resource in &statement.resources {
@@ -47,7 +47,7 @@ impl Policy {
                     let kind = action.kind();
                     if can_match(resource, kind) && !is_own(resource, kind, holder) {
                         let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
-                        found.push(Overreach {
+                        found.push(CrossDeviceGrant {
                             action,
                             includes_aws: name.starts_with("${")
                                 || can_start_with(&format!("{}$aws/", kind.prefix())),

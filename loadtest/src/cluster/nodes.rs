@@ -148,7 +148,7 @@ impl Nodes {
         while whole < owners {
             for node in &mut self.nodes {
                 if let Some(status) = node.exit_status()? {
-                    bail!("a node ended by itself: {status}");
+                    bail!("a node exited unexpectedly: {status}");
                 }
             }
             let seen = http::get(self.node(whole)?.at("http")?, "/api/v1/cluster").await;
@@ -212,7 +212,7 @@ impl Nodes {
     pub(crate) async fn node_id(&self, n: usize) -> Result<u64> {
         let answer = http::get(self.node(n)?.at("http")?, "/api/v1/cluster").await?;
         let number = answer.json().get("me").and_then(Value::as_u64);
-        number.context("a node does not say which it is")
+        number.context("a node does not report its ID")
     }
 
     /// Waits until every shard has an owner other than `lost`. Returns the elapsed time, or `None`

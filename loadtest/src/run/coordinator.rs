@@ -211,7 +211,7 @@ impl Run {
                 );
                 ensure!(
                     self.totals.is_checking(),
-                    "nobody could subscribe to what the devices publish: {}",
+                    "no client could subscribe to the device topics: {}",
                     self.totals.top_failure()
                 );
                 self.begin().await

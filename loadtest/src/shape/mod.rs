@@ -129,14 +129,14 @@ impl Shape {
 
     /// Validates the shape.
     pub(crate) fn check(&self) -> Result<()> {
-        ensure!(self.devices > 0, "devices = 0: nobody would connect");
+        ensure!(self.devices > 0, "devices = 0: no device would connect");
         ensure!(
             self.connect_rate.is_finite() && self.connect_rate > 0.0,
             "connect_rate must be above 0"
         );
         ensure!(
             self.connecting_max != Some(0),
-            "connecting_max = 0: nobody would connect"
+            "connecting_max = 0: no device would connect"
         );
         ensure!(
             self.keep_alive <= Span::seconds(u64::from(u16::MAX)),
@@ -155,7 +155,7 @@ impl Shape {
         );
         ensure!(
             self.telemetry.is_none() || self.http.as_ref().is_none_or(Http::has_subscribers),
-            "http.path: without {{topic}} nobody hears what [telemetry] sends"
+            "http.path: without {{topic}} no subscriber receives the messages of [telemetry]"
         );
         if let Some(telemetry) = &self.telemetry {
             telemetry.check().context("telemetry")?;

@@ -47,7 +47,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Packet<'_>, usize)>> {
         (4, [high, low]) => Packet::PubAck(u16::from_be_bytes([*high, *low])),
         (9, [_, _, codes @ ..]) => Packet::SubAck(codes),
         (13, []) => Packet::PingResp,
-        (kind, _) => bail!("packet of type {kind} that nobody asked for, or malformed"),
+        (kind, _) => bail!("unexpected or malformed packet of type {kind}"),
     };
     Ok(Some((packet, end)))
 }

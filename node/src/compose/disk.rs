@@ -17,7 +17,7 @@ use umbel_storage::{
     store::{StateOptions, StateStore},
 };
 
-use super::{error::StartError, room};
+use super::{error::StartError, disk_space};
 use crate::{
     config::Config,
     datadir::{self, DataDir},
@@ -70,7 +70,7 @@ impl Stores {
         state_options.space = Some(Arc::clone(&space));
         let (log, state) = loop {
             match when_full {
-                DiskFullPolicy::Wait(metrics) => room::wait(&space, config, metrics).await?,
+                DiskFullPolicy::Wait(metrics) => disk_space::wait(&space, config, metrics).await?,
                 DiskFullPolicy::Fail if space.is_exhausted() => {
                     let told = space.status_message();
                     // The rest of the message applies only to a running node, which resumes

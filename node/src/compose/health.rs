@@ -25,7 +25,7 @@ use umbel_storage::{
 };
 
 use super::{disk::Disk, process, readiness::Readiness};
-use crate::{cautions, clock::SystemClock, config::Http};
+use crate::{warnings, clock::SystemClock, config::Http};
 
 /// Maximum time that readiness waits for the subscriptions of other nodes.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -102,7 +102,7 @@ impl Health {
         let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
         HealthProbes {
             checks: Box::new(move || checks.checks()),
-            warnings: Box::new(|| cautions::certificate_warnings(SystemClock::start().wall())),
+            warnings: Box::new(|| warnings::certificate_warnings(SystemClock::start().wall())),
             metrics: Box::new(move || metrics.render()),
         }
     }

@@ -32,7 +32,7 @@ use umbel_core::{
 use umbel_storage::Boot;
 
 use super::error::StartError;
-use crate::{cautions, config::Config, membership};
+use crate::{warnings, config::Config, membership};
 
 /// Bits of [`gossip::Identity::roles`]. Part of the wire format.
 const VOTER: u8 = 1;
@@ -246,7 +246,7 @@ impl MembershipSync {
         if let Err(error) = self.renew_certificate(map).await {
             let why = format!("{error:#}");
             tracing::warn!(why, "cannot renew this node's cluster certificate yet");
-            cautions::not_renewed("this node's certificate in the cluster", Some(why));
+            warnings::not_renewed("this node's certificate in the cluster", Some(why));
         }
     }
 
@@ -273,8 +273,8 @@ impl MembershipSync {
         self.transport.set_credentials(&credentials)?;
         self.identity = next;
         let certificate = CertificateDer::from(self.identity.certificate.as_slice());
-        cautions::renewed("link", &certificate);
-        cautions::not_renewed("this node's certificate in the cluster", None);
+        warnings::renewed("link", &certificate);
+        warnings::not_renewed("this node's certificate in the cluster", None);
         tracing::info!("this node's cluster certificate was renewed");
         Ok(())
     }

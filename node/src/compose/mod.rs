@@ -14,7 +14,7 @@ mod open_files;
 mod process;
 mod raft_runtime;
 mod readiness;
-mod room;
+mod disk_space;
 mod sampler;
 mod settings;
 mod sys_topics;
@@ -53,7 +53,7 @@ use self::{
     link::Link,
     raft_runtime::RaftRuntime,
 };
-use crate::{cautions, clock::SystemClock, config::Config, datadir, membership, renewal};
+use crate::{warnings, clock::SystemClock, config::Config, datadir, membership, renewal};
 
 pub(crate) use self::{
     disk::OfflineStore,
@@ -300,7 +300,7 @@ fn describe_metrics() {
     tls::describe();
     alerts::describe();
     sites::describe();
-    cautions::describe();
+    warnings::describe();
     provisioning::describe();
     umbel_storage::metrics::describe();
     umbel_cluster::metrics::describe();

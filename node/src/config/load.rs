@@ -65,6 +65,8 @@ impl LoadedConfig {
         ];
         let oidc = oidc.into_iter().filter(|_| self.config.oidc.is_some());
         let provisioning = [("provisioning.ca", &self.raw.provisioning.ca)];
+        let cameras = self.config.cameras.as_ref();
+        let cameras = cameras.map(|_| ("cameras.ca", &self.raw.cameras.ca));
         let media = &self.raw.media;
         let media = [
             ("media.s3_secret_key_file", &media.s3_secret_key_file),
@@ -78,6 +80,7 @@ impl LoadedConfig {
             .chain(api)
             .chain(oidc)
             .chain(provisioning)
+            .chain(cameras)
             .chain(media)
             .chain(policies)
             .map(|(key, path)| (key.to_owned(), path));

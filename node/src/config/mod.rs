@@ -6,7 +6,7 @@
 
 mod addresses;
 mod cameras;
-mod certificates;
+mod tls;
 mod cluster;
 mod events;
 mod f2_certificates;
@@ -33,7 +33,7 @@ use thiserror::Error;
 
 pub use self::{
     cameras::CameraPort,
-    certificates::{CertificateFiles, Tls},
+    tls::{CertificateFiles, Tls},
     cluster::{Cluster, Link},
     events::DeviceEvents,
     f2_certificates::F2CertificatesConfig,

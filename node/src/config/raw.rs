@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     schema::{self, choices, entry, section},
-    units::{Bind, Size, Span, Words},
+    units::{Bind, Size, Span, StringOrList},
 };
 
 /// Defines the struct for the whole file and the schema of its sections.
@@ -320,7 +320,7 @@ section!(
         groups_claim: String = "groups".to_owned(),
         /// Roles for each group: `{ fleet-admins = "admin", support = ["viewer", "hq"] }`. A user in none of these groups cannot
         /// log in.
-        groups: BTreeMap<String, Words> = BTreeMap::new(),
+        groups: BTreeMap<String, StringOrList> = BTreeMap::new(),
         /// Claim that provides the user name. If it is missing or not a valid name, Umbel uses the e-mail address, or else the
         /// provider's ID for the user.
         name_claim: String = "preferred_username".to_owned(),

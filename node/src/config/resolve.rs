@@ -12,7 +12,7 @@ use umbel_services::identity::StaticUser;
 
 use super::{
     ConfigError, addresses,
-    certificates::{self, Tls},
+    tls::{self, Tls},
     cluster, mqtt, oidc, policies, provisioning,
     raw::{self, Identity, ListenerKind, Raw},
     resolved::{
@@ -148,7 +148,7 @@ fn api(raw: &Raw) -> Result<Option<Api>, ConfigError> {
     let rate = raw.api.requests_per_minute;
     Ok(Some(Api {
         bind,
-        pair: certificates::api_certificate_files(&raw.api, &raw.tls)?,
+        pair: tls::api_certificate_files(&raw.api, &raw.tls)?,
         requests_per_minute: positive("api.requests_per_minute", rate)?,
     }))
 }
@@ -212,7 +212,7 @@ fn tls(raw: &Raw) -> Result<Option<Tls>, ConfigError> {
     let api = api.bind.0.is_some() && (api.certificate.is_none() || raw.tls.ca.is_some());
     let listeners = raw.listener.iter().any(|l| is_secure(l.kind));
     let wanted = listeners || api || raw.aws.bind.0.is_some() || raw.cameras.bind.0.is_some();
-    wanted.then(|| certificates::resolve(&raw.tls)).transpose()
+    wanted.then(|| tls::resolve(&raw.tls)).transpose()
 }
 
 /// Checks that the names in a list are non-empty, printable and unique.

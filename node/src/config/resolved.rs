@@ -12,7 +12,7 @@ use umbel_core::{
 use umbel_services::{identity::StaticUser, provisioning::HookSettings, users::OidcSettings};
 
 use super::{
-    certificates::{CertificateFiles, Tls},
+    tls::{CertificateFiles, Tls},
     cluster::Cluster,
     mqtt::Mqtt,
     raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole},

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-use super::units::{Bind, Size, Span, Words};
+use super::units::{Bind, Size, Span, StringOrList};
 
 /// One key of a section.
 #[derive(Clone, Copy, Debug)]
@@ -100,7 +100,7 @@ kinds! {
     Bind: "address:port or off",
     Span: "time",
     Size: "size",
-    BTreeMap<String, Words>: "table",
+    BTreeMap<String, StringOrList>: "table",
     BTreeMap<String, String>: "table",
     BTreeMap<String, Span>: "table",
 }

@@ -22,12 +22,12 @@ pub(super) struct Size(pub(super) u64);
 /// A string or a list of strings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "expected a string or a list of strings")]
-pub(super) enum Words {
+pub(super) enum StringOrList {
     One(String),
     Many(Vec<String>),
 }
 
-impl Words {
+impl StringOrList {
     pub(super) fn all(&self) -> &[String] {
         match self {
             Self::One(word) => std::slice::from_ref(word),

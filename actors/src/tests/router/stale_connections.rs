@@ -305,7 +305,8 @@ async fn a_session_survives_an_unacknowledged_connect() {
     net.set_rpc_filter(drop_connect_responses);
     let refused = net.connect(1, "d", connect_with_will("d")).await;
     assert_eq!(refused, Err(Refused::Unknown));
-    net.clear_rpc_filter();
+    // A review would close the abandoned connection before the client retries.
+    net.set_rpc_filter(drop_resyncs);
     let hello = Connect {
         gateway: NodeId(2),
         gateway_boot: 1,

@@ -3,7 +3,7 @@
 //! Invariant: from any interrupted state, the steps converge on the target. Meanwhile no group
 //! loses quorum, and no node votes before it has caught up.
 
-mod away;
+mod downtime;
 
 use super::*;
 use crate::placement::{Limits, Observed, ObservedGroup, ObservedNode, Step, next_steps, target};

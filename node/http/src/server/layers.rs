@@ -408,6 +408,7 @@ fn status_label(status: StatusCode) -> &'static str {
     match status.as_u16() {
         200 => "200",
         201 => "201",
+        202 => "202",
         204 => "204",
         206 => "206",
         207 => "207",

@@ -23,7 +23,7 @@ mod api_shadows;
 mod aws;
 mod bounds;
 mod console;
-mod described;
+mod openapi;
 mod form_hints;
 mod guard;
 mod node;

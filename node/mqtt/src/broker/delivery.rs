@@ -14,7 +14,7 @@ use umbel_core::{
 use super::peers::routes::MessageId;
 
 /// The node that keeps a backup of a message, and the message's ID there.
-pub(crate) type Lender = (NodeId, MessageId);
+pub(crate) type BackupLocation = (NodeId, MessageId);
 
 /// Number of distinct packet identifiers.
 pub(crate) const PACKET_ID_COUNT: u64 = u16::MAX as u64;
@@ -71,7 +71,7 @@ pub(crate) struct Delivery {
 pub(crate) struct Share {
     pub(crate) filter: Arc<Filter>,
     /// The node that keeps a copy until the client has acknowledged the message, if one does.
-    pub(crate) lender: Option<Lender>,
+    pub(crate) lender: Option<BackupLocation>,
 }
 
 impl From<Arc<Filter>> for Share {

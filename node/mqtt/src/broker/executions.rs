@@ -68,7 +68,7 @@ impl Connections {
         };
         let this = Arc::clone(self);
         start(Box::pin(async move {
-            let (told, outcome) = match this.ask_owner(&device, request).await {
+            let (told, outcome) = match this.send_to_owner(&device, request).await {
                 Ok(told) => (told, Outcome::Done),
                 Err(why @ Refused::Overloaded) => (
                     Err(Code::RequestThrottled.with_message(why.to_string())),
@@ -84,7 +84,7 @@ impl Connections {
         }))
     }
 
-    async fn ask_owner(
+    async fn send_to_owner(
         &self,
         device: &ClientId,
         request: Request,
@@ -119,7 +119,7 @@ impl Connections {
         if let Some(device) = devices.find(|device| device == client) {
             let this = Arc::clone(self);
             // If this request is lost, the next owner resends the commands anyway.
-            tokio::spawn(async move { this.ask_owner(&device, Request::Listening).await });
+            tokio::spawn(async move { this.send_to_owner(&device, Request::Listening).await });
         }
     }
 }

@@ -350,7 +350,7 @@ impl CertificateIssuer {
 
     /// Checks that a bootstrap certificate is currently valid. The chain, leaf first, was verified
     /// in the TLS handshake.
-    pub fn judge_bootstrap(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
+    pub fn verify_bootstrap_chain(&self, chain: &[CertificateDer<'static>]) -> Result<(), String> {
         self.check_claim(chain, None)
     }
 

@@ -271,7 +271,7 @@ fn build_requester(newcomer: JitRequest<'_>, leaf: &CertificateDer<'_>) -> Reque
 impl JitProvisioner for ProvisioningHandle {
     fn reject_claim(&self, newcomer: JitRequest<'_>) -> Option<String> {
         let (office, leaf) = (self.0.upgrade()?, newcomer.chain.first()?);
-        let why = office.issuer.judge_bootstrap(newcomer.chain).err()?;
+        let why = office.issuer.verify_bootstrap_chain(newcomer.chain).err()?;
         let refusal = ProvisioningError::new(403, "AccessDenied", why);
         office.journal.record_rejected(
             &build_requester(newcomer, leaf),

@@ -233,9 +233,9 @@ fn a_batch_cut_after_any_of_its_operations_is_replayed() {
 
 #[test]
 fn rows_that_vanish_change_or_move_are_found_at_start_and_by_the_scrub() {
-    type Harm = fn(&Rows);
+    type Corruption = fn(&Rows);
     let key = |name: &str| row_key(S, Table::Shadow as u8, name.as_bytes());
-    let harms: [(&str, Harm); 4] = [
+    let harms: [(&str, Corruption); 4] = [
         ("vanished", |rows| {
             rows.remove(&row_key(S, Table::Shadow as u8, b"a"))
                 .expect("removed");

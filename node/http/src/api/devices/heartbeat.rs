@@ -39,7 +39,7 @@ use crate::{
     "metrics": {"cpu_percent": 45.2, "memory_percent": 62.1, "temperature_c": 52.0},
     "queue_depth": 0
 }))]
-pub(crate) struct Words {}
+pub(crate) struct HeartbeatBody {}
 
 /// The acknowledgement of a heartbeat.
 #[derive(Serialize, ToSchema)]
@@ -73,7 +73,7 @@ pub(crate) struct Acknowledged {
     operation_id = "sendHeartbeat",
     tag = "devices",
     params(DevicePath),
-    request_body = Words,
+    request_body = HeartbeatBody,
     responses((status = 200, description = "The heartbeat was recorded", body = Acknowledged), ChangeErrors)
 )]
 pub(crate) async fn send(

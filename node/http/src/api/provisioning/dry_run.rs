@@ -53,18 +53,17 @@ pub(crate) struct Attempt {
 
 /// The result of a template test.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = TemplateTestResult)]
-pub(crate) struct Tried {
+pub(crate) struct TemplateTestResult {
     /// Whether the device would be provisioned.
     allowed: bool,
     /// All reasons why the device would be rejected.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
-    refusals: Vec<Hindrance>,
+    refusals: Vec<ProvisioningRejection>,
     /// The resulting device. Omitted if it cannot be determined.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
-    device: Option<Outlook>,
+    device: Option<TemplateTestDevice>,
     /// The pre-provisioning hook that would be called. It can reject the device or change its parameters. A test does not call
     /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,8 +73,7 @@ pub(crate) struct Tried {
 
 /// A reason for rejection, as the device would receive it.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = ProvisioningRejection)]
-pub(crate) struct Hindrance {
+pub(crate) struct ProvisioningRejection {
     /// The `errorCode`.
     #[schema(value_type = String, example = "InvalidParameters")]
     code: &'static str,
@@ -85,8 +83,7 @@ pub(crate) struct Hindrance {
 
 /// The device that provisioning would create.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = TemplateTestDevice)]
-pub(crate) struct Outlook {
+pub(crate) struct TemplateTestDevice {
     /// The device ID.
     id: String,
     /// Whether the device was already created or given attributes.
@@ -119,7 +116,7 @@ pub(crate) struct Outlook {
     tag = "devices",
     params(TemplatePath),
     request_body = Attempt,
-    responses((status = 200, description = "The test result", body = Tried), ChangeErrors)
+    responses((status = 200, description = "The test result", body = TemplateTestResult), ChangeErrors)
 )]
 pub(crate) async fn attempt(
     State(context): State<Context>,
@@ -127,7 +124,7 @@ pub(crate) async fn attempt(
     Extension(asker): Extension<AuthContext>,
     headers: HeaderMap,
     body: Bytes,
-) -> Result<(Extension<Change>, Json<Tried>), Problem> {
+) -> Result<(Extension<Change>, Json<TemplateTestResult>), Problem> {
     let attempt: Attempt = body::parse_body(&headers, &body)?;
     let mut found = None;
     context.services.catalog.read(|catalog| {
@@ -150,7 +147,7 @@ pub(crate) async fn attempt(
         .transpose();
     let is_first_connect = judged == Ok(Some(EnrolmentMethod::FirstConnect));
     let mut refusals = Vec::from_iter(check_template_usable(&template, &name, is_first_connect));
-    refusals.extend(judged.err().map(|why| Hindrance::new("AccessDenied", why)));
+    refusals.extend(judged.err().map(|why| ProvisioningRejection::new("AccessDenied", why)));
     let (certificate, parameters) = if let Some(leaf) = chain.first().filter(|_| is_first_connect) {
         (certificate_id(leaf), template_parameters(leaf))
     } else {
@@ -165,11 +162,11 @@ pub(crate) async fn attempt(
             Some(device)
         },
         Err(why) => {
-            refusals.push(Hindrance::new("InvalidParameters", why.to_string()));
+            refusals.push(ProvisioningRejection::new("InvalidParameters", why.to_string()));
             None
         },
     };
-    let tried = Tried {
+    let tried = TemplateTestResult {
         allowed: refusals.is_empty(),
         refusals,
         device,
@@ -178,7 +175,7 @@ pub(crate) async fn attempt(
     Ok((Extension(Change::Nothing), Json(tried)))
 }
 
-impl Hindrance {
+impl ProvisioningRejection {
     fn new(code: &'static str, why: impl Into<String>) -> Self {
         let why = why.into();
         Self { code, why }
@@ -190,7 +187,7 @@ fn check_template_usable(
     template: &Template,
     name: &Name,
     is_first_connect: bool,
-) -> Option<Hindrance> {
+) -> Option<ProvisioningRejection> {
     let why = if !template.is_enabled {
         format!("the template `{name}` is not enabled: set `enabled: true`")
     } else if template.is_for_first_connect && !is_first_connect {
@@ -200,7 +197,7 @@ fn check_template_usable(
     } else {
         return None;
     };
-    Some(Hindrance::new("ResourceNotFound", why))
+    Some(ProvisioningRejection::new("ResourceNotFound", why))
 }
 
 fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
@@ -216,10 +213,10 @@ fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
 }
 
 /// Returns a rejection if the template's hook is not configured on this node.
-fn check_hook_configured(signers: &CertificateIssuer, template: &Template) -> Option<Hindrance> {
+fn check_hook_configured(signers: &CertificateIssuer, template: &Template) -> Option<ProvisioningRejection> {
     let hook = template.hook.as_deref()?;
     let why = format!("`[provisioning] hooks` in this node's configuration does not list `{hook}`");
-    (!signers.has_hook(hook)).then(|| Hindrance::new("InvocationError", why))
+    (!signers.has_hook(hook)).then(|| ProvisioningRejection::new("InvocationError", why))
 }
 
 /// Previews the resulting device, with the rejection if there is one.
@@ -227,7 +224,7 @@ async fn preview_device(
     context: &Context,
     scope: &Scope,
     described: ResolvedTemplate,
-) -> Result<(Outlook, Option<Hindrance>), Problem> {
+) -> Result<(TemplateTestDevice, Option<ProvisioningRejection>), Problem> {
     let thing = described.thing;
     let current = context.services.devices.get(&thing.name).await?;
     if current
@@ -255,10 +252,10 @@ async fn preview_device(
         },
         Err(why) => {
             let declined = EnrolmentError::from(why);
-            (None, Some(Hindrance::new(declined.code(), declined.why)))
+            (None, Some(ProvisioningRejection::new(declined.code(), declined.why)))
         },
     };
-    let outlook = Outlook {
+    let outlook = TemplateTestDevice {
         id: thing.name.as_str().to_owned(),
         exists: current.is_some(),
         changes,

@@ -38,8 +38,7 @@ use crate::{
 
 /// A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`.
 #[derive(Debug, Deserialize, ToSchema)]
-#[schema(as = RegistrationRequest)]
-pub(crate) struct Newcomer {
+pub(crate) struct RegistrationRequest {
     /// The device ID to register.
     #[schema(pattern = "^[a-zA-Z0-9:_-]{1,128}$", example = "edge-jetson-001")]
     device_id: String,
@@ -75,7 +74,7 @@ pub(crate) struct Provisioned {
     /// Always `provisioned`.
     status: &'static str,
     /// The certificates that the device connects with.
-    certificate: Papers,
+    certificate: DeviceCertificateBundle,
     /// The desired configuration, as `GET /api/v1/devices/{id}/config` returns it.
     #[schema(value_type = Object)]
     config: Box<RawValue>,
@@ -85,8 +84,7 @@ pub(crate) struct Provisioned {
 
 /// The certificates for a device.
 #[derive(Debug, Serialize, ToSchema)]
-#[schema(as = DeviceCertificateBundle)]
-pub(crate) struct Papers {
+pub(crate) struct DeviceCertificateBundle {
     /// The device certificate, as Base64-encoded PEM.
     device_cert: String,
     /// The CA certificates to trust, as Base64-encoded PEM.
@@ -122,7 +120,7 @@ pub(crate) struct Endpoints {
     audit = AuditRule::Provisioning(EnrolmentMethod::Register),
     operation_id = "registerDevice",
     tag = "devices",
-    request_body = Newcomer,
+    request_body = RegistrationRequest,
     responses(
         (status = 200, description = "Renewed. The old certificate is valid until the new one is first used", body = Provisioned),
         (status = 201, description = "The certificate was issued", body = Provisioned,
@@ -149,7 +147,7 @@ async fn provision(
 ) -> Result<Response, Problem> {
     let proof = visit.authenticate(&scope)?;
     let context = &visit.context;
-    let newcomer: Newcomer = body::parse_body(&headers, &body)?;
+    let newcomer: RegistrationRequest = body::parse_body(&headers, &body)?;
     let device = DeviceId::parse(&newcomer.device_id)
         .map_err(|error| Problem::invalid("#/device_id", "invalid", error.to_string()))?;
     visit.device = Some(device.clone());
@@ -184,7 +182,7 @@ async fn provision(
     let answer = Provisioned {
         device_id: device.as_str().to_owned(),
         status: "provisioned",
-        certificate: Papers {
+        certificate: DeviceCertificateBundle {
             device_cert: BASE64.encode(&certificate.pem),
             ca_chain: BASE64.encode(trusted),
             expires_at: certificate.ends_at.into(),
@@ -207,7 +205,7 @@ async fn provision(
 }
 
 /// Converts a device's self-description to registry attributes.
-fn requested_attributes(newcomer: &Newcomer) -> Result<EnrollmentAttributes, Problem> {
+fn requested_attributes(newcomer: &RegistrationRequest) -> Result<EnrollmentAttributes, Problem> {
     let zone = newcomer.location.zone.clone();
     let zone = zone.map(|zone| ("zone".to_owned(), zone));
     let said = Registration {

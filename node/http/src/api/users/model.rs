@@ -21,7 +21,7 @@ pub(crate) struct Me {
     #[schema(example = "anna")]
     name: String,
     /// The authentication method.
-    by: How,
+    by: AuthenticationMethod,
     /// The CSRF token, present with a session. Requests that change something send it in the `X-CSRF-Token` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     csrf: Option<String>,
@@ -40,8 +40,7 @@ pub(crate) struct Me {
 /// An authentication method.
 #[derive(Clone, Copy, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = AuthenticationMethod)]
-pub(crate) enum How {
+pub(crate) enum AuthenticationMethod {
     /// A session cookie.
     Session,
     /// An API token.
@@ -54,7 +53,7 @@ pub(crate) enum How {
     Nothing,
 }
 
-impl From<&AuthMethod> for How {
+impl From<&AuthMethod> for AuthenticationMethod {
     fn from(proof: &AuthMethod) -> Self {
         match proof {
             AuthMethod::Session(_) => Self::Session,
@@ -74,7 +73,7 @@ impl Me {
     ) -> Self {
         Self {
             name: principal.name.as_ref().to_owned(),
-            by: How::from(&principal.by),
+            by: AuthenticationMethod::from(&principal.by),
             csrf: csrf.map(str::to_owned),
             ends_at: ends_at.map(Moment),
             key_file: None,

@@ -1,7 +1,7 @@
 //! Tests of the AWS data plane, with requests as boto3 sends them.
 
 mod connections;
-mod doors;
+mod rejections;
 mod messages;
 mod shadows;
 

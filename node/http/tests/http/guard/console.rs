@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::{
-    people::{SecureApi, hq_operator, role},
+    fixture::{SecureApi, hq_operator, role},
     send_request,
 };
 use crate::console::DigestReader;

@@ -1,7 +1,7 @@
 //! Tests of heartbeat authorization.
 
 use super::{
-    people::{SecureApi, role},
+    fixture::{SecureApi, role},
     send_request,
 };
 use crate::{

@@ -2,7 +2,7 @@
 
 mod console;
 mod heartbeats;
-mod people;
+mod fixture;
 
 use std::{
     net::Ipv4Addr,
@@ -18,7 +18,7 @@ use umbel_core::access::Permissions;
 use umbel_http::{Limits, auth::Guard, router, server::ClientAddress};
 use umbel_services::{catalog::Refused, users::AuthenticationError};
 
-use self::people::{MockAuthenticator, PASSWORD, SecureApi, hq_operator, role};
+use self::fixture::{MockAuthenticator, PASSWORD, SecureApi, hq_operator, role};
 use crate::{
     node::TestNode,
     support::{JSON, MERGE, TestResponse, call, call_streaming},

@@ -25,7 +25,7 @@ use umbel_core::{message::Qos, time::Timestamp};
 
 pub(crate) use self::remainder::{RemainingRows, Undelivered};
 use self::sequence::continue_sequence;
-use super::delivery::{Delivery, Lender, PACKET_ID_COUNT, QueueLimits, cost, packet_id};
+use super::delivery::{Delivery, BackupLocation, PACKET_ID_COUNT, QueueLimits, cost, packet_id};
 
 /// The result of offering a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,7 +145,7 @@ pub(crate) struct Outbound {
     keeps_expired: bool,
     /// Messages whose backup on another node can be released, because they are acknowledged or must
     /// not be redelivered.
-    returned: Vec<Lender>,
+    returned: Vec<BackupLocation>,
     /// Read generation. Incremented when reading restarts, so that a new proxy ignores pages read
     /// for an earlier one.
     turn: u64,
@@ -434,7 +434,7 @@ impl Outbound {
     }
 
     /// Takes the backups that other nodes can release.
-    pub(crate) fn take_returned(&mut self) -> Vec<Lender> {
+    pub(crate) fn take_returned(&mut self) -> Vec<BackupLocation> {
         std::mem::take(&mut self.returned)
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use umbel_core::{message::Qos, share};
 
 use super::{Outbound, Stage};
-use crate::broker::delivery::{Delivery, Lender};
+use crate::broker::delivery::{Delivery, BackupLocation};
 
 #[derive(Debug, Default)]
 pub(crate) struct Undelivered {
@@ -14,7 +14,7 @@ pub(crate) struct Undelivered {
     /// Number of messages that are lost.
     pub(crate) lost: usize,
     /// Backups that other nodes can release.
-    pub(crate) returned: Vec<Lender>,
+    pub(crate) returned: Vec<BackupLocation>,
 }
 
 /// The remaining rows of an ended durable session. Empty by default.

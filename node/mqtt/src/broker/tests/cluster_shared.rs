@@ -73,7 +73,7 @@ async fn members_on_other_nodes_take_turns() {
 }
 
 #[tokio::test]
-async fn an_absent_member_takes_a_message_only_if_nobody_is_connected() {
+async fn an_offline_member_gets_a_message_only_if_no_member_is_connected() {
     let net = TestCluster::new(3).await;
     let name = net.name_at(2, "absent");
     let mut absent = net.connect(2, durable(&name)).await;

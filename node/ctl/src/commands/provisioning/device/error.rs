@@ -57,7 +57,7 @@ pub(super) enum DeviceCommandError {
     /// The server rejected the client certificate.
     #[error(
         "{server} refuses the certificate of the client ({why}): it has expired, or its CA is not \
-         trusted; `umbel ca import FOLDER --bootstrap` adds a manufacturer's CA"
+         trusted; `umbel ca import NAME --bootstrap` adds a manufacturer's CA"
     )]
     ClientCertificateRejected {
         server: String,

@@ -15,7 +15,7 @@ use umbel_core::{cluster::Release, ids::NodeId, message::Qos};
 use umbel_storage::{Boot, Reachability};
 
 use crate::broker::{
-    delivery::{Delivery, Lender, Share, cost},
+    delivery::{Delivery, BackupLocation, Share, cost},
     peers::{
         PeerRequest, PeerResponse,
         routes::{self as words, MessageId},
@@ -138,7 +138,7 @@ impl Routing {
     }
 
     /// Notifies other nodes that they can drop these backups.
-    pub(crate) fn release_backups(&self, returned: Vec<Lender>) {
+    pub(crate) fn release_backups(&self, returned: Vec<BackupLocation>) {
         if returned.is_empty() || self.common.nodes.oldest_release() < Release::V0_2 {
             return;
         }

@@ -70,12 +70,12 @@ pub(crate) fn collect_warnings(config: &Config, now: Timestamp) -> Vec<String> {
 /// Returns warnings for certificates that expire soon, have expired or are overdue for renewal.
 pub(crate) fn certificate_warnings(now: Timestamp) -> Vec<String> {
     let used = USED.lock();
-    let cautions = used.iter().filter_map(|one| one.warning(now));
+    let warnings = used.iter().filter_map(|one| one.warning(now));
     let late = NOT_RENEWED.lock();
     let late = late
         .iter()
         .map(|(place, why)| format!("{place}: renewal is due, but it is not renewed yet: {why}"));
-    cautions.chain(late).collect()
+    warnings.chain(late).collect()
 }
 
 /// Records an automatic renewal with the same key.
@@ -299,7 +299,7 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
-    fn cautions(text: &str, now: Timestamp) -> Vec<String> {
+    fn warnings(text: &str, now: Timestamp) -> Vec<String> {
         let folder = tempfile::tempdir().unwrap();
         let authority = CertificateAuthority::create(folder.path(), "ours", NOW).unwrap();
         let server = authority.issue_server(&["localhost".to_owned()], NOW);
@@ -342,7 +342,7 @@ mod tests {
                 Some("without authentication"),
             ),
         ] {
-            let found = cautions(&text, NOW);
+            let found = warnings(&text, NOW);
             let fits = told.map_or_else(
                 || found.is_empty(),
                 |told| found.len() == 1 && found[0].contains(told),
@@ -355,16 +355,16 @@ mod tests {
     fn a_warning_starts_a_month_before_expiry() {
         let text = listener("tls", "0.0.0.0:8883", "identity = \"certificate\"");
         let after = |days: u64| NOW + std::time::Duration::from_hours(24 * days);
-        assert!(cautions(&text, after(366)).is_empty());
+        assert!(warnings(&text, after(366)).is_empty());
         for (days, told) in [(368, "expires at"), (398, "expired at")] {
-            let found = cautions(&text, after(days));
+            let found = warnings(&text, after(days));
             assert_eq!(found.len(), 1, "{found:?}");
             assert!(
                 found[0].contains(told) && found[0].contains("server.pem"),
                 "{found:?}"
             );
         }
-        let all = cautions(&text, after(3651));
+        let all = warnings(&text, after(3651));
         assert!(all.iter().any(|one| one.contains("ca.pem")), "{all:?}");
     }
 
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn expiry_is_reported_while_the_node_runs() {
         let text = listener("tls", "0.0.0.0:8883", "identity = \"certificate\"");
-        assert!(cautions(&text, NOW).is_empty());
+        assert!(warnings(&text, NOW).is_empty());
         assert!(certificate_warnings(NOW).is_empty());
         let later = NOW + std::time::Duration::from_hours(24 * 398);
         let found = certificate_warnings(later);

@@ -33,14 +33,14 @@ pub(super) async fn wait(
         return Ok(());
     }
     let probes = answer_probes(space, config, metrics.clone()).await?;
-    let mut told_at: Option<Instant> = None;
+    let mut logged_at: Option<Instant> = None;
     while !space.admits(WritePurpose::Maintenance) {
-        if told_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            told_at = Some(Instant::now());
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            logged_at = Some(Instant::now());
             let why = space.status_message();
             tracing::error!(
                 why,
-                "the node does not start yet: it waiting for free disk space"
+                "the node does not start yet: it is waiting for free disk space"
             );
         }
         notify(NotifyState::Status("waiting for free disk space"));
