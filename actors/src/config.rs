@@ -12,10 +12,13 @@ pub type FailPoint = Arc<dyn Fn(&ClientId) + Send + Sync>;
 /// Limits and timeouts of the device actors.
 #[derive(Clone)]
 pub struct Config {
-    /// An actor that holds state hot sleeps after this much idle time. Zero: never.
+    /// Idle time after which an actor with cached state is passivated. Zero disables the timeout.
     pub sleep_after: Duration,
-    /// Most actors awake on this node. One costs 7 KB, with a shadow held hot about 11 KB: the default is 220 MB
-    /// at worst. It also bounds how many devices are worked on at once.
+    /// Maximum number of active actors on this node, which also limits how many devices are
+    /// processed concurrently.
+    ///
+    /// An actor uses 7 KB, or about 11 KB with a cached shadow, so the default needs at most 220
+    /// MB.
     pub awake_max: usize,
     /// Maximum in-flight requests per device: as many as a client may send unacknowledged. AWS
     /// allows 10, and drops further updates from a reconnecting device.
@@ -24,7 +27,7 @@ pub struct Config {
     pub shard_in_flight_max: usize,
     /// Commands that may be in flight on this node.
     pub node_in_flight_max: usize,
-    /// Shadows an awake actor keeps in memory; the others of the device are read again when asked for.
+    /// Maximum shadows that an active actor caches. The device's other shadows are read on demand.
     pub hot_shadows_max: usize,
     /// Most named shadows of one device.
     pub named_shadows_max: usize,
@@ -36,7 +39,7 @@ pub struct Config {
     /// Processing deadline of a forwarded connect. Queuing may add a third, for a total of
     /// [`crate::Timing::deadline`], after which the gateway gives up.
     pub connect_within: Duration,
-    /// The rules of the domain: grace, admission, limits of shadows.
+    /// Domain rules: grace period, admission and shadow limits.
     pub rules: Rules,
     /// Maximum number of devices whose last heartbeat payload is kept. Each takes up to 2 KB,
     /// typically 300 bytes.

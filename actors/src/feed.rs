@@ -22,7 +22,7 @@ use crate::ports::{EventObserver, Observer};
 /// A committed change to a device or client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct FleetEvent {
-    /// Rises by one per event; larger after a restart than before it.
+    /// Sequence number. Increases by one per event, and keeps increasing across restarts.
     pub seq: u64,
     pub at: Timestamp,
     pub device: ClientId,
@@ -63,7 +63,7 @@ pub enum FleetEventKind {
     },
     /// An execution changed its status.
     Execution {
-        /// The name of its rollout, or the id of its command.
+        /// The rollout name or the command ID.
         name: String,
         /// The name of its command, such as `reboot`. `None` for a rollout.
         command: Option<String>,
@@ -99,7 +99,7 @@ pub enum Delivery {
         /// The number of the event that is delivered next, once it happens.
         next: u64,
     },
-    /// The fleet stopped; nothing follows.
+    /// The fleet has stopped. No more events follow.
     Closed,
 }
 
@@ -110,7 +110,7 @@ struct Ring {
     is_closed: bool,
 }
 
-/// The writing end. Cheap to share.
+/// The sending side of the feed. Cheap to share.
 pub(crate) struct Feed {
     ring: Mutex<Ring>,
     capacity: usize,
@@ -211,7 +211,8 @@ pub struct Events {
 }
 
 impl Events {
-    /// Starts after `after` (the last event the reader has seen), or with what happens from now on.
+    /// Subscribes to the events after `after`, the last one the reader has seen. With `None`,
+    /// subscribes to new events only.
     pub(crate) fn new(feed: &Arc<Feed>, after: Option<u64>) -> Self {
         let latest = feed.latest.subscribe();
         let next = after.map_or_else(|| feed.ring.lock().next, |seen| seen.saturating_add(1));
@@ -227,7 +228,7 @@ impl Events {
         self.next
     }
 
-    /// The next event, once there is one. Cancel safe.
+    /// Waits for the next event. Cancel safe.
     pub async fn next(&mut self) -> Delivery {
         loop {
             self.latest.borrow_and_update();

@@ -1,15 +1,17 @@
-//! One supervised actor per device; order per device; bounded work.
+//! Device actors: one supervised actor per device, with per-device ordering and bounded work.
 //!
-//! Every device and application has an actor by name, which is awake only while there is work. [`FleetRouter`] is the face of
-//! them all: it sends each command to the node that owns the device's shard, where [`LocalFleet`] takes it. It passes
-//! admission and comes to the shard, whose table knows the sleeping; the actor it wakes lets `core::device` decide, makes the
-//! decision durable through the shard's ledger, adopts it, and only then tells subscribers, the feed and the asker.
+//! Every device and application has an actor, which is addressed by name and runs only while it has
+//! work. [`FleetRouter`] is the entry point. It sends each command to the [`LocalFleet`] of the
+//! node that owns the device's shard. After admission control, the shard looks up the actor in its
+//! table and wakes it. The actor gets a decision from `core::device`, commits it through the
+//! shard's ledger, and applies it in memory. Only then does it notify subscribers, the feed and the
+//! caller.
 //!
 //! Start reading at `device/mod.rs`, then `device/decide.rs`. From the bottom up:
 //!
 //! | folder | inside |
 //! | --- | --- |
-//! | `bookkeeping` | small bounded tables of what a node remembers beside the records |
+//! | `bookkeeping` | small bounded tables of node state outside the records |
 //! | `device`, `shard` | the device actor, the shard table that wakes it, and `ShardWriter` for rows without an actor |
 //! | `upkeep` | recovery, timers and garbage collection on a shard owner |
 //! | `fleet`, `router` | the devices of this node, and those of the cluster |

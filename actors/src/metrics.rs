@@ -55,7 +55,7 @@ pub const REPEATS: &str = "umbel_fleet_repeated_commands_total";
 pub const REMEMBERED: &str = "umbel_fleet_remembered_commands";
 /// Requests that this node sent to owners, by verb and result.
 pub const FORWARDED: &str = "umbel_fleet_forwarded_total";
-/// Time from the first sending of a request to another node to its last answer.
+/// Time from the first attempt of a request to another node until its final response.
 pub const FORWARD_SECONDS: &str = "umbel_fleet_forward_seconds";
 /// Requests that were sent to an owner more than once.
 pub const FORWARD_RETRIES: &str = "umbel_fleet_forward_retries_total";
@@ -89,19 +89,19 @@ pub const EXECUTIONS: &str = "umbel_executions_total";
 pub const ROLLOUTS: &str = "umbel_rollouts";
 /// Shards whose devices live on this node.
 pub const SHARDS_SERVED: &str = "umbel_fleet_shards_served";
-/// Messages that a stream took, by stream.
+/// Messages accepted by a stream, by stream.
 pub const STREAM_MESSAGES: &str = "umbel_stream_messages_total";
 /// Reports decoded by streams.
 pub const STREAM_REPORTS: &str = "umbel_stream_reports_total";
-/// Messages that did not decode, or not wholly.
+/// Messages that failed to decode, fully or in part.
 pub const STREAM_FAILURES: &str = "umbel_stream_failures_total";
 /// Reports that reached neither latest values nor history, by reason.
 pub const STREAM_DROPPED: &str = "umbel_stream_reports_dropped_total";
-/// Latest values that were forgotten because their device has too many metrics.
+/// Latest values evicted because their device has too many metrics.
 pub const STREAM_EVICTED: &str = "umbel_stream_latest_evicted_total";
-/// Messages to `$aws/rules/…` that no stream took.
+/// Messages to `$aws/rules/…` that no stream accepted.
 pub const STREAM_UNKNOWN_RULE: &str = "umbel_stream_unknown_rule_total";
-/// Frames of controllers that the metadata does not explain, by `what` is unknown.
+/// Controller frames without matching metadata. The label `what` names the unknown part.
 pub const CONTROLLER_UNKNOWN: &str = "umbel_controller_unknown_total";
 /// Reports that wait for the owners of their devices.
 pub const STREAM_QUEUE_BYTES: &str = "umbel_stream_queue_bytes";
@@ -250,7 +250,7 @@ impl CommandKind {
     }
 }
 
-/// Handles that are looked up once; a lookup costs twelve times an increment.
+/// Cached metric handles. A lookup costs twelve times as much as an increment.
 pub(crate) struct Meters {
     pub(crate) wakes: Counter,
     pub(crate) sleeps: Counter,
@@ -262,7 +262,7 @@ pub(crate) struct Meters {
     pub(crate) wills: Counter,
     pub(crate) lost: Counter,
     pub(crate) heartbeats: Counter,
-    /// Found by a connect, and by a review.
+    /// Phantom connections detected by a connect and by a review, respectively.
     pub(crate) phantoms: (Counter, Counter),
     pub(crate) repeats: Counter,
     pub(crate) remembered: Gauge,

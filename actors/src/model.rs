@@ -24,7 +24,7 @@ use umbel_storage::ledger::ProposeError;
 )]
 #[strum(serialize_all = "snake_case")]
 pub enum Refused {
-    /// The shard, the node, or the bound on awake actors is full: try again later.
+    /// The shard or the node is overloaded, or the limit on active actors is reached. Retry later.
     #[error("the node is busy")]
     Overloaded,
     /// The device has too many requests that are not answered yet (429).
@@ -36,7 +36,7 @@ pub enum Refused {
     /// The disk is full. Reads still work.
     #[error("the disk is full")]
     StorageFull,
-    /// The device's actor failed again and again and waits for an operator, or its shard is damaged.
+    /// The device's actor failed repeatedly and needs an operator, or its shard is damaged.
     #[error("the device is quarantined")]
     Quarantined,
     /// The device's actor failed and has not been restarted yet. If the request was being worked on, its
@@ -151,7 +151,7 @@ pub enum EditError {
 pub struct DeviceView {
     pub id: ClientId,
     pub record: Arc<DeviceRecord>,
-    /// The last sign of life, as far as it is known.
+    /// Time of the last known activity.
     pub last_seen: Option<Timestamp>,
     pub flapping: bool,
 }
@@ -259,7 +259,7 @@ pub struct CertificatePage {
 pub enum CertificateError {
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// A rule forbids it: nothing was changed.
+    /// The change violates a rule. Nothing was changed.
     #[error(transparent)]
     Conflict(#[from] CertificateConflict),
 }

@@ -69,7 +69,7 @@ pub trait PresenceObserver: Send + Sync + 'static {
 pub enum EvictReason {
     /// A newer connection of the same client took over (MQTT 5: 0x8E).
     TakenOver,
-    /// An operator asked for it (0x98).
+    /// An operator requested the disconnect (0x98).
     Administrative,
     /// The client is no longer authorized (0x87).
     NotAuthorized,
@@ -88,7 +88,7 @@ pub trait Peers: Send + Sync + 'static {
     fn notify(&self, node: NodeId, request: &FleetRequest) -> Result<(), PeerError>;
 }
 
-/// The peers of a node that has none.
+/// The `Peers` implementation for a node without peers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NoPeers;
 

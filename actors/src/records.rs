@@ -14,7 +14,7 @@ use umbel_storage::{
 
 use crate::model::Refused;
 
-/// Separates a client id from what follows in a key; no id holds it.
+/// Separates the client ID from the rest of a key. It never occurs in an ID.
 const SEPARATOR: u8 = 0;
 
 /// The prefix of all rows of a client in the tables that have several per client.
@@ -60,7 +60,8 @@ pub(crate) fn writes(
                 rows.push(Write::delete(Table::Shadow, shadow_key(client, &kind)));
             },
             RecordWrite::DropSessionRows => {
-                // the broker deletes the queue: other members of shared subscriptions get what this client had not acknowledged
+                // The broker deletes the queue, because it redistributes this client's
+                // unacknowledged messages to other members of shared subscriptions.
                 rows.extend(
                     [Table::Subscription, Table::Inbound]
                         .map(|table| Write::delete_prefix(table, prefix(client))),

@@ -23,7 +23,7 @@ const BATCH_FORMAT: u8 = 1;
 /// Format of the small records beside the log: votes, log ids, memberships.
 const META_FORMAT: u8 = 1;
 
-/// Most bytes any decoded record may claim. An entry holds one batch of at most
+/// Maximum size that a decoded record may declare. An entry holds one batch of at most
 /// `Limits::batch_bytes_max + Limits::command_bytes_max`, see [`crate::config::Limits`].
 pub(crate) const RECORD_BYTES_MAX: usize = 32 << 20;
 
@@ -43,10 +43,10 @@ const CONFIG: bincode::config::Configuration<
 /// A log record that cannot be decoded.
 #[derive(Debug, Error)]
 pub(crate) enum CodecError {
-    /// There is not even a format byte.
+    /// The input is empty: the format byte is missing.
     #[error("the {what} is empty")]
     Empty { what: &'static str },
-    /// Written by a newer release, or not one of ours.
+    /// Written by a newer release, or not by Umbel.
     #[error("the {what} has format {found}, but this release reads formats up to {known}")]
     Format {
         what: &'static str,
@@ -61,7 +61,7 @@ pub(crate) enum CodecError {
         what: &'static str,
         source: DecodeError,
     },
-    /// Bytes are left over behind the record.
+    /// The record has trailing bytes.
     #[error("the {what} has {left} bytes too many")]
     Trailing { what: &'static str, left: usize },
 }

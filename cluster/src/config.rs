@@ -76,7 +76,8 @@ pub struct Limits {
     pub batch_commands_max: usize,
     /// Bytes in one log entry, unless a single command is larger.
     pub batch_bytes_max: usize,
-    /// Bytes of one command. More than the largest MQTT message and shadow, so that only a defect meets it.
+    /// Maximum bytes per command. It exceeds the largest MQTT message and shadow, so only a bug can
+    /// reach it.
     pub command_bytes_max: usize,
 }
 
@@ -130,7 +131,7 @@ impl Config {
         self.election_max.saturating_sub(self.lease_margin)
     }
 
-    /// Checks what cannot be changed once groups run.
+    /// Validates the settings that cannot change once groups are running.
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         let limits = &self.limits;
         let largest_entry = limits
@@ -163,7 +164,7 @@ impl Config {
     }
 }
 
-/// A setting that cannot work.
+/// An invalid setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("{setting} {what}")]
 pub struct ConfigError {

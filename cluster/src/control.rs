@@ -39,7 +39,8 @@ impl Control {
         control
     }
 
-    /// Gives a kind its handler, which sees bodies without the first byte. Only the first call counts.
+    /// Registers the handler for a message kind. It receives bodies without the first byte. Later
+    /// calls for the same kind are ignored.
     pub fn register(&self, kind: Kind, handler: Arc<dyn Handler>) {
         let slot = match kind {
             Kind::Ownership => &self.ownership,

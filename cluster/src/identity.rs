@@ -34,7 +34,7 @@ pub fn stored_identity(log: &dyn GroupLog) -> Result<Option<Identity>, StartErro
     Ok(Some(Identity { node, shards }))
 }
 
-/// Compares with what is stored, or stores it in new data.
+/// Checks the configured identity against the stored one, or stores it on first start.
 pub(crate) async fn check(configured: Identity, log: &dyn GroupLog) -> Result<(), StartError> {
     let unknown = |error: &dyn Display| StartError::IdentityUnknown(error.to_string());
     if let Some(stored) = stored_identity(log)? {

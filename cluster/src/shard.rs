@@ -41,7 +41,7 @@ enum Slot {
 /// The condition under which a stopped shard can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Remedy {
-    /// Nothing that this node could do.
+    /// This node cannot repair the shard.
     None,
     /// Replace the local data with that of other replicas.
     RestoreFromPeers,

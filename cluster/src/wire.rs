@@ -12,8 +12,8 @@ use thiserror::Error;
 /// Format of every message.
 const FORMAT: u8 = 1;
 
-/// Most bytes a decoded message may claim: more than a batch of the largest messages, less than a node can spare for
-/// each of its peers.
+/// Maximum size that a decoded message may declare. It exceeds a batch of the largest messages, and
+/// is below the memory that a node can spare per peer.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 const CONFIG: bincode::config::Configuration<
@@ -25,19 +25,19 @@ const CONFIG: bincode::config::Configuration<
 /// A peer's message that cannot be decoded.
 #[derive(Debug, Error)]
 pub enum WireError {
-    /// There is not even a format byte.
+    /// The input is empty: the format byte is missing.
     #[error("the message is empty")]
     Empty,
-    /// Sent by a newer release, or not one of ours.
+    /// Sent by a newer release, or not by Umbel.
     #[error("the message has format {found}, but this release reads formats up to {FORMAT}")]
     Format {
         /// The format byte found.
         found: u8,
     },
-    /// The format is known, the content is not.
+    /// The format is known, but the content does not decode.
     #[error("the message cannot be decoded: {0}")]
     Content(DecodeError),
-    /// Bytes are left over behind the message.
+    /// The message has trailing bytes.
     #[error("the message has {left} bytes too many")]
     Trailing { left: usize },
 }

@@ -1,4 +1,4 @@
-//! The only reader of the clocks.
+//! The only module that reads the system clocks.
 
 use std::{
     sync::Arc,

@@ -174,7 +174,7 @@ fn check_data_identity(config: &Config) -> Result<(), PreflightError> {
     }))
 }
 
-/// Whether a cluster is still to be made or joined.
+/// Whether the node has yet to create or join a cluster.
 fn is_new(config: &Config) -> bool {
     config.cluster.link.is_some()
         && ClusterIdentity::load(&config.node.data_dir).is_ok_and(|found| found.is_none())
@@ -197,7 +197,7 @@ fn check_readable_by_owner(
     let data = loaded.config.node.data_dir.clone();
     let groups = groups_of(user);
     let opening = thread::spawn(move || {
-        // These calls change the thread alone.
+        // These calls affect only the current thread.
         set_thread_groups(&groups)?;
         set_thread_gid(Gid::from_raw(folder.gid()))?;
         set_thread_uid(Uid::from_raw(user))?;

@@ -85,7 +85,7 @@ fn check_access(path: &Path, metadata: &Metadata) -> Result<(), DataError> {
     };
     let wanted = Access::READ_OK | Access::WRITE_OK | enter;
     let error = match accessat(CWD, path, wanted, AtFlags::EACCESS) {
-        // A node that runs removes files.
+        // A running node may have removed the file.
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(error) => error,
     };

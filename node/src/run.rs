@@ -316,7 +316,7 @@ async fn dev_node(args: DevArgs) -> ExitCode {
     }
 }
 
-/// The process that started this one, if this one is to end with it.
+/// The parent process, watched if this process must exit with it.
 #[derive(Default)]
 struct Parent {
     is_watched: bool,

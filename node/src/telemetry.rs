@@ -1,4 +1,4 @@
-//! Logs to standard error, metrics to a page that Prometheus reads.
+//! Logging to standard error, and Prometheus metrics.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -21,7 +21,7 @@ const QUIET: &str = "openraft=off,ractor=warn,sled=warn,raft_engine=warn,raft_en
 const LATENCY_BUCKETS: [f64; 12] = [
     0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0,
 ];
-/// Commands of one log entry.
+/// Histogram buckets for the number of commands per log entry.
 const BATCH_BUCKETS: [f64; 11] = [
     1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0,
 ];
@@ -39,7 +39,7 @@ pub enum TelemetryError {
     Metrics(#[from] metrics_exporter_prometheus::BuildError),
 }
 
-/// Starts the log. A second start in one process (tests) is harmless.
+/// Initializes logging. Calling it again in the same process, as tests do, is harmless.
 pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
     let filter = EnvFilter::try_new(format!("{QUIET},{}", log.level))?;
     let people = match log.format {
@@ -50,7 +50,7 @@ pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
     // Both formats need escaping: they contain client-supplied names and end up on terminals.
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        // Otherwise a line that cannot be written, because the disk is full or the reader gone, ends in a panic.
+        // Otherwise a failed log write, on a full disk or a closed pipe, causes a panic.
         .log_internal_errors(false);
     let started = if people {
         subscriber

@@ -14,7 +14,7 @@ const WORKERS: &str = "TOKIO_WORKER_THREADS";
 const COLLECT: &str = "UMBEL_COLLECT_MS";
 /// An RPC takes several wake-ups and times out after two seconds.
 const COLLECT_MAX: u64 = 200;
-/// Gossip and Raft want answers within 150 ms.
+/// Gossip and Raft need responses within 150 ms.
 const PROMPT_COLLECT_MAX: u64 = 50;
 
 #[expect(

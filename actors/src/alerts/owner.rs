@@ -20,9 +20,9 @@ use crate::{fleet::LocalFleet, model::Refused, search::query, shard::Shard};
 pub(crate) const ALERT_SHARD: ShardId = ShardId(0);
 /// Format of a row.
 const FORMAT: u8 = 1;
-/// Rows that are read at once.
+/// Rows per read.
 const ROWS: usize = 256;
-/// Rows that are committed together. An alert weighs 32 KiB at most, and a command may weigh 4 MiB.
+/// Rows per commit. An alert is at most 32 KiB, and a command may be up to 4 MiB.
 const WRITES_MAX: usize = 100;
 
 /// The stored alerts, and what the evaluations of this term have added. `None` before the first read and after a failed commit.
@@ -89,7 +89,7 @@ pub(super) async fn survey(
     mut groups: GroupCounts,
 ) -> Result<GroupCounts, Refused> {
     let shards = fleet.owned(shards)?;
-    // Only a node that is newer knows fields that this one does not.
+    // An unknown field can only come from a node with a newer release.
     let by = probe.by.as_deref().map(Field::parse_grouping).transpose();
     let by = by.map_err(|_unknown| Refused::Unavailable)?;
     let read = move || {

@@ -47,7 +47,7 @@ responses! {
 /// A page of alerts and the evaluation status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlertPage {
-    /// The open ones first, the newest first.
+    /// Sorted with open alerts first, then newest first.
     pub alerts: Vec<Alert>,
     /// Last evaluation time of the requested rule, or of any rule.
     pub evaluated_at: Option<Timestamp>,

@@ -142,7 +142,7 @@ pub(crate) fn outcome(
         Reply::Record(_) => Some(Outcome::Edited),
         Reply::Done => is_removal(effects).then_some(Outcome::Deleted),
         Reply::Shadow(umbel_core::shadow::Reply::Accepted(_)) => {
-            // A deletion answers with the version that it deletes.
+            // The response to a deletion carries the deleted version.
             let version = match verb? {
                 Verb::Delete => current,
                 Verb::Update => next?.version(),
@@ -229,7 +229,7 @@ pub(crate) fn prune(
     let receipt = ledger.propose(shard, term, writes);
     let applied = Arc::clone(applied);
     tokio::spawn(async move {
-        // Another owner prunes for itself.
+        // After an ownership change, the new owner does its own pruning.
         match receipt.await {
             Ok(()) | Err(ProposeError::NotOwner) => {},
             Err(_) => applied.put_back(expired, now),

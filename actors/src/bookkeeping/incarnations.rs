@@ -1,4 +1,7 @@
-//! Interned incarnations: gateways, each in one run of its process, as small numbers that fit beside a device's presence.
+//! Interned gateway incarnations.
+//!
+//! An incarnation is one run of a gateway's process. Interning maps it to a small number that fits
+//! next to a device's presence.
 
 use std::fmt;
 
@@ -24,7 +27,7 @@ impl Incarnation {
         }
     }
 
-    /// The gateway of a record's connection, if one is open or may be.
+    /// Returns the gateway of the record's connection, if the connection may still be open.
     pub(crate) fn from_record(record: &DeviceRecord) -> Option<Self> {
         let session = record.session.as_ref()?;
         match session.link {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use umbel_core::time::Tick;
 
-/// A shorter lapse costs nothing but the commands that are refused meanwhile.
+/// Threshold for a long lease lapse. A shorter one only causes commands to be rejected while it
+/// lasts.
 const LONG: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! Quarantine: the devices of a shard whose actors failed lately, and those that failed too often to be started again.
+//! Quarantine: tracks a shard's devices whose actors failed recently, or too often to be restarted.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::model::Quarantined;
 /// Table size above which expired failures are pruned.
 const PRUNE_THRESHOLD: usize = 256;
 
-/// Most bytes of a failure's text that are kept.
+/// Maximum stored length of a failure message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]

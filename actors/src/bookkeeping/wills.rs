@@ -21,11 +21,13 @@ use umbel_core::{
 /// Identifies a will by its connection, which has at most one.
 pub(crate) type WillId = (ClientId, SessionEpoch);
 
-/// Published wills that are remembered although their second commit was refused. The next owner asks within seconds, so
-/// this bounds a node that loses thousands of shards at once, not everyday work.
+/// Maximum number of published wills remembered after their second commit was rejected.
+///
+/// The next owner queries them within seconds, so the limit only matters when a node loses
+/// thousands of shards at once.
 const UNCONFIRMED_MAX: usize = 16_384;
 
-/// The wills that this process publishes, or published without being able to commit it.
+/// The wills that this process is publishing, or has published but could not commit as published.
 #[derive(Clone, Default)]
 pub(crate) struct Wills(Arc<Mutex<Known>>);
 

@@ -31,7 +31,7 @@ const FORMAT: u8 = 2;
 const FORMAT_1: u8 = 1;
 /// The value of a row in the device-to-certificate index.
 const ASSIGNED: u8 = 1;
-/// Most certificates in a page.
+/// Maximum certificates per page.
 pub(super) const CERTIFICATES_MAX: usize = 1_000;
 /// Maximum certificates listed per device. Expired ones are removed.
 const PER_DEVICE_MAX: usize = 1_000;

@@ -257,7 +257,7 @@ impl Rpc for UnassignCertificates {
     }
 }
 
-/// A page of those in these shards, by age.
+/// Lists one page of the certificates in these shards, ordered by age.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListCertificatesByAge {
     pub shards: Vec<ShardId>,

@@ -16,7 +16,7 @@ pub(crate) fn configuration(shard: &Shard, client: &ClientId) -> Result<Configur
     };
     let key = records::shadow_key(client, &ShadowKind::Named(name.clone()));
     let rows = shard.rows();
-    // Most devices have none, and there are many heartbeats.
+    // Fast path: most devices have no configuration shadow, and heartbeats are frequent.
     let Some(row) = rows.get(Table::Shadow, &key)? else {
         return Ok(Configuration::default());
     };

@@ -67,7 +67,8 @@ pub(crate) fn record(
             observe(None);
             shard.set_volatile(slot.id(), None);
             shard.last_words.forget(slot.id());
-            // The record of an application of the same name goes with its session.
+            // The record may belong to an application with the same name. Such a record is removed
+            // with its session.
             let was_device = before.is_some_and(|before| before.kind == Kind::Device);
             if let Some(device) = slot.id().as_device().filter(|_| was_device) {
                 shard.latest.write().forget(&device);

@@ -194,7 +194,7 @@ impl CommandContext<'_> {
         Ok(answer)
     }
 
-    /// Publishes a will, unless this node does so already, or did.
+    /// Publishes a will, unless this node is publishing it or has already published it.
     fn publish_will(
         &self,
         publications: &mut Vec<Publication>,

@@ -20,13 +20,13 @@ use crate::{
 enum ConnectionCheck {
     /// The gateway holds it.
     Held,
-    /// Its gateway does not hold it, and never will.
+    /// The gateway does not hold the connection, and never will.
     Phantom,
     /// It has ended, but the owner has not recorded that yet.
     Ended(Disconnect),
     /// The gateway is unreachable.
     Lost,
-    /// Its gateway does not answer.
+    /// The gateway does not respond.
     Silent,
 }
 

@@ -52,7 +52,7 @@ pub(crate) async fn run_sync_job(
 ) -> Result<SiteResponse, Refused> {
     let (sender, told) = oneshot::channel();
     let (client, work) = (ClientId::from(device.clone()), SyncCommand(job, sender));
-    // A device that floods its own shadow must not keep its site's changes out.
+    // A device that floods its own shadow must not block its site's changes.
     let done = shard.send(&client, CommandKind::Timer, Work::Sync(Box::new(work)))?;
     done.await.unwrap_or(Err(Refused::Restarting))?;
     told.await.map_err(|_unanswered| Refused::Unknown)
@@ -188,7 +188,7 @@ impl CommandContext<'_> {
         Ok(is_ours)
     }
 
-    /// The items of a device that have a replica, and those that should have one. Its record is the first.
+    /// Returns the device's items that have or need a replica, starting with the device record.
     fn items(
         &self,
         device: &DeviceId,
@@ -422,7 +422,7 @@ impl CommandContext<'_> {
 enum ItemLocation {
     /// In the device's rows, with these fields. `None` if it does not exist.
     Here(Option<Content>),
-    /// Only its replica is with the device.
+    /// Only the item's replica is stored with the device.
     Elsewhere,
 }
 

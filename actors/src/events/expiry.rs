@@ -27,8 +27,11 @@ struct Retention {
 }
 
 impl LocalFleet {
-    /// Removes from the shards of this node some of the events and files that are older than this; whether there may be more.
-    /// A shard that never had an event costs one read. A failed shard is an error only once the others have no more work.
+    /// Removes a batch of expired events and files from this node's shards. Returns whether more
+    /// may remain.
+    ///
+    /// A shard that never had an event costs one read. A shard's error is returned only once the
+    /// other shards have no more work.
     pub async fn expire_events(&self, events: Duration, files: Duration) -> Result<bool, Refused> {
         let (mut has_more, mut error) = (false, None);
         for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{fleet::LocalFleet, model::Refused, ports::EventObserver, shard::Shard};
 
-/// Most events in a page.
+/// Maximum events per page.
 pub(super) const EVENTS_MAX: usize = 1_000;
 
 impl LocalFleet {

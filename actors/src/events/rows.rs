@@ -60,13 +60,13 @@ pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
     [&[kind][..], &number.to_be_bytes()].concat()
 }
 
-/// The number with which a key ends.
+/// Parses the number at the end of a key.
 pub(super) fn number_in(key: &[u8]) -> Result<u64, Refused> {
     let last = key.last_chunk().ok_or(Refused::Unreadable)?;
     Ok(u64::from_be_bytes(*last))
 }
 
-/// The file with which a key ends.
+/// Parses the file ID at the end of a key.
 pub(super) fn file_in(key: &[u8]) -> Result<FileId, Refused> {
     let last = key.last_chunk::<16>();
     let file = last.and_then(|last| FileId::from_bytes(last));
@@ -131,7 +131,7 @@ pub(crate) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// A log entry has a megabyte at most, and one more event a fifth of that.
+    /// A log entry is limited to 1 MB, and one more event adds at most a fifth of that.
     const BYTES_MAX: usize = 512 << 10;
 
     pub(crate) fn new(rows: Rows<'a>) -> Self {

@@ -53,7 +53,7 @@ pub enum EventOperation {
     Arrivals(DeviceId, u64, u32),
     /// Lists events in change order: cursor (revision) and limit.
     Changes(u64, u32),
-    /// Deletes the events of these numbers.
+    /// Deletes the events with these numbers.
     Delete(Vec<u64>),
     /// Returns the files that an event references, after all earlier writes have resolved.
     Held(Vec<FileId>),

@@ -15,7 +15,7 @@ use crate::{
 };
 
 impl LocalFleet {
-    /// Deletes a device, if it still has the revision named. Its connection is ended; its shadows stay.
+    /// Deletes a device if its revision still matches. Closes its connection and keeps its shadows.
     pub(crate) async fn delete(
         &self,
         device: &DeviceId,

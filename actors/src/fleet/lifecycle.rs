@@ -68,8 +68,8 @@ impl LocalFleet {
 }
 
 impl Running {
-    /// Refuses new commands, waits for those in flight, and stops everything. What could not be finished in
-    /// time has an unknown outcome, as after a crash.
+    /// Rejects new commands, waits for those in flight, and stops the fleet. Commands that do not
+    /// finish in time have an unknown outcome, as after a crash.
     pub async fn shutdown(self, patience: Duration) {
         let Self {
             fleet,

@@ -160,7 +160,7 @@ impl LocalFleet {
         let error = match why {
             Refused::TooManyInFlight => ShadowError::too_many_requests(),
             Refused::TooLarge => ShadowError::too_large(),
-            // 503 promises that nothing was done, 500 does not
+            // Status 503 guarantees that the request had no effect. Status 500 does not.
             Refused::NotOwner | Refused::Stopping | Refused::Unavailable => {
                 ShadowError::unavailable()
             },
@@ -260,7 +260,7 @@ impl LocalFleet {
             .expect("the id is taken modulo the number of shards")
     }
 
-    /// Sends at the first poll, then waits.
+    /// Sends the work to the client's actor on the first poll, then waits for the result.
     pub(crate) async fn call_actor(
         &self,
         client: &ClientId,

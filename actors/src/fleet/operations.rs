@@ -147,7 +147,7 @@ impl LocalFleet {
         Ok(shadow::handle(device, &current, request, now, limits).reply)
     }
 
-    /// The node that holds a client's connection, or may, if this node owns the client.
+    /// Returns the node that may hold the client's connection, if this node owns the client.
     pub(crate) fn gateway_of(&self, client: &ClientId) -> Option<NodeId> {
         let shard = self.shard(client);
         shard.term().ok()?;
@@ -161,7 +161,7 @@ impl LocalFleet {
         Some(view.record.epoch)
     }
 
-    /// The shards of these numbers, if this node owns them all.
+    /// Returns the given shards, if this node owns all of them.
     pub(crate) fn owned(&self, shards: &[ShardId]) -> Result<Vec<Arc<Shard>>, Refused> {
         shards
             .iter()

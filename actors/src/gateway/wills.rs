@@ -1,4 +1,6 @@
-//! A new owner asks the other nodes for wills that one of them may have published ([`crate::bookkeeping::wills`]).
+//! Lets a new shard owner query which wills other nodes have already published.
+//!
+//! See [`crate::bookkeeping::wills`].
 
 use std::{collections::HashSet, time::Duration};
 

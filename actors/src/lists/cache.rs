@@ -7,11 +7,11 @@ use umbel_core::lists::{Edit, ListId, Manifest};
 
 use super::rpc::Summary;
 
-/// Entries and tombstones of a shard in memory, some 300 bytes each.
+/// Maximum cached entries and tombstones per shard, at about 300 bytes each.
 const ROWS_MAX: usize = 50_000;
-/// Lists of a shard in memory.
+/// Maximum cached lists per shard.
 const LISTS_MAX: usize = 256;
-/// Models of a list whose checksum is remembered.
+/// Maximum models per list with a cached checksum.
 const MODELS_MAX: usize = 8;
 
 /// A manifest with its checksums.

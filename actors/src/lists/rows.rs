@@ -1,4 +1,5 @@
-//! The rows of lists: a head for each, a revision for each entry or tombstone, a body for each entry.
+//! List storage: a head row per list, a revision row per entry or tombstone, and a body row per
+//! entry.
 
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_core::lists::{Edit, Head, ListId};
@@ -13,7 +14,8 @@ const FORMAT: u8 = 1;
 const HEAD: char = 'h';
 pub(super) const REVISION: char = 'r';
 const BODY: char = 'b';
-/// Lists of a shard. A head stays when its last entry goes, because devices remember its version.
+/// Maximum lists per shard. A head row outlives the list's last entry, because devices remember its
+/// version.
 pub(super) const LISTS_MAX: usize = 1_000;
 
 fn key(kind: char, list: &ListId, id: &str) -> Vec<u8> {

@@ -38,14 +38,14 @@ use crate::{
 
 /// Requests in one batch.
 const REQUESTS_MAX: usize = 256;
-/// Devices of one shard whose actors work for rollouts at once.
+/// Maximum devices per shard whose actors process rollout work concurrently.
 const EFFECTS_MAX: usize = 64;
 /// Retry delay while the shard's log is busy.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 const BUSY_TRIES: usize = 20;
 /// Retry delay after a failed write.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// Longest sleep: deadlines are in wall time, which may jump.
+/// Maximum sleep duration. Deadlines use wall-clock time, which may jump.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
 /// Interval between scans for commands past their retention.
 const SWEEP_INTERVAL: Duration = Duration::from_hours(1);

@@ -1,4 +1,4 @@
-//! Counts and pages of executions, from what is committed.
+//! Counts and lists executions from committed state.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ pub(super) fn progress(
 }
 
 pub(super) fn page(shards: &[Arc<Shard>], listing: &Listing) -> Result<ExecutionPage, Refused> {
-    // Devices are spread evenly: twice its share of each shard nearly always fills a page.
+    // Devices are spread evenly, so reading twice each shard's share nearly always fills a page.
     let portion = 2 * listing.limit.min(PAGE_MAX) / shards.len().max(1) + 8;
     let pages = shards.iter().map(|shard| {
         let term = shard.term()?;

@@ -19,7 +19,7 @@ use crate::{
     shard::{Shard, common::Common, slot::Slot},
 };
 
-/// Most devices in a page.
+/// Maximum devices per page.
 pub const PAGE_MAX: usize = 1_000;
 /// Maximum records scanned per page. If many candidates do not match, a page can be short and still
 /// have a cursor.
@@ -152,7 +152,7 @@ pub(crate) fn devices(
             return Ok(page);
         };
         page.next = Some(device.clone());
-        // The record may have changed since the index was asked, or gone.
+        // The record may have been changed or deleted since the index lookup.
         if let Some(view) = read_device(shard, device)?.filter(|view| filter.matches(shard, view)) {
             // Set a cursor only if another match exists, so that the last page has none.
             if page.devices.len() == limit {
@@ -291,7 +291,7 @@ pub(crate) fn named(
     let term = shard.term()?;
     let limit = limit.clamp(1, PAGE_MAX);
     let prefix = records::prefix(device);
-    // After the classic one, whose key is the prefix itself.
+    // Start after the classic shadow, whose key is the prefix itself.
     let mut cursor = match after {
         Some(name) => records::shadow_key(device, &ShadowKind::Named(name.clone())),
         None => prefix.clone(),

@@ -291,7 +291,7 @@ impl Shard {
         };
         let due = awake.last_used + sleep_after;
         if !is_idle {
-            // It will queue itself when it becomes idle.
+            // The actor requeues itself when it becomes idle.
             awake.is_queued = false;
         } else if now.is_some_and(|now| now < due) {
             drop(gate);

@@ -390,7 +390,7 @@ impl Shard {
             };
             match mode {
                 Some(Some(actor)) => self.sleep_if_idle(&slot, actor, None),
-                // A transient task exits by itself.
+                // A transient task exits without being stopped.
                 Some(None) => {},
                 None => self.remove_if_unused(&slot),
             }

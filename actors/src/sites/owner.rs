@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{device::sync, fleet::LocalFleet, model::Refused, shard::Shard};
 
-/// The shard of the links.
+/// The shard that stores site links.
 pub(crate) const LINK_SHARD: ShardId = ShardId(0);
 
 pub(super) fn links(

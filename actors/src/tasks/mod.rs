@@ -199,7 +199,7 @@ impl TaskHandle {
         }
     }
 
-    /// Lets the task run until it stops by itself.
+    /// Lets the task run to completion.
     pub fn detach(mut self) {
         self.0 = None;
     }

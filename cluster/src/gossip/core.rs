@@ -123,7 +123,7 @@ impl Core {
             gossip,
             ..renewed
         };
-        // It fails only if nothing changed.
+        // The call fails only if the identity is unchanged.
         drop(self.foca.change_identity(moved, &mut self.foca_out));
         self.drain();
         self.greet_at = self.now;
@@ -193,7 +193,7 @@ impl Core {
                 break;
             }
             let timer = entry.remove();
-            // An error only means that a probe was incomplete. foca recovers by itself.
+            // An error only means that a probe was incomplete. foca recovers automatically.
             drop(self.foca.handle_timer(timer, &mut self.foca_out));
             self.drain();
         }

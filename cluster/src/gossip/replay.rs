@@ -23,7 +23,7 @@ impl ReplayWindow {
     /// Remembers a number.
     pub(super) fn accept(&mut self, number: u64) {
         if number > self.highest {
-            // The bits between are of numbers a whole span ago, or never used.
+            // Clear the skipped bits. They are unused, or refer to numbers one `SPAN` earlier.
             let passed = (number - self.highest).min(SPAN);
             for gap in 0..passed {
                 self.mark(number - gap, false);

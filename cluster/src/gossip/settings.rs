@@ -50,7 +50,8 @@ impl Settings {
             num_indirect_probes: count(3),
             max_transmissions: NonZeroU8::new(10).unwrap_or(NonZeroU8::MIN),
             suspect_to_down_after: self.suspicion,
-            // A member is known by its id, so the list is bounded by the nodes there ever were; a day later they are removed.
+            // Members are keyed by ID, so the list is bounded by the number of nodes that ever
+            // existed. Down members are removed after a day.
             remove_down_after: Some(Duration::from_hours(24)),
             max_packet_size: count(MESSAGE_BYTES_MAX - 32),
             notify_down_members: true,

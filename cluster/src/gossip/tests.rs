@@ -144,7 +144,8 @@ fn five_percent_packet_loss_causes_no_lasting_failures() {
     assert!(news <= 40, "{news} false notices");
 }
 
-/// F8: a paused process finds its timers overdue when it wakes, and must not take the others for dead because of it.
+/// F8: a paused process resumes with overdue timers, and must not declare the other members dead
+/// because of that.
 #[test]
 fn a_paused_node_declares_no_peer_dead() {
     for seed in SEEDS {

@@ -22,7 +22,7 @@ const CONFIG: Bounded = bincode::config::standard().with_limit();
 /// An encoding or decoding failure.
 #[derive(Debug, Error)]
 pub(super) enum WireError {
-    /// It does not fit into what is left of the packet.
+    /// The value does not fit into the rest of the packet.
     #[error("the packet is full")]
     Room,
     #[error("cannot be decoded")]

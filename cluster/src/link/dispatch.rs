@@ -70,7 +70,7 @@ pub(super) struct Dispatch {
 }
 
 impl Dispatch {
-    /// Gives a service its handler, once.
+    /// Registers the handler of a service, once.
     pub(super) fn serve(&self, service: Service, handler: Arc<dyn Handler>) {
         if let Some(cell) = self.handlers.get(service_index(service)) {
             cell.get_or_init(|| handler);

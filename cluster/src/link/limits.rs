@@ -16,7 +16,7 @@ pub struct Limits {
     pub requests_max: usize,
     /// Bytes of the bodies of those requests.
     pub request_bytes_max: usize,
-    /// One body. As much as [`crate::wire`] reads, and its format byte.
+    /// Maximum body size: the limit of [`crate::wire`] plus the format byte.
     pub body_bytes_max: usize,
     /// Time that a handler may run after its caller timed out. The future is then dropped, so that
     /// a stuck handler releases its slot.

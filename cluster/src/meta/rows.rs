@@ -15,7 +15,7 @@ use umbel_storage::{
     codec::{self, CodecError},
 };
 
-/// Format of the value of each kind of row. A new one gets a new number and a reader of the old.
+/// Value format of each row kind. A new format needs a new number, and a decoder for the old one.
 const FORMAT: u8 = 1;
 /// Rows read at once.
 const PAGE: usize = 256;

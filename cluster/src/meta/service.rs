@@ -58,7 +58,7 @@ pub struct MetaConfig {
     pub profile: Profile,
     /// The command that initializes the cluster. Set on the first node until it has run.
     pub init: Option<Init>,
-    /// Shards whose replicas may move at the same time, while this node drives.
+    /// Maximum shards whose replicas move concurrently while this node runs the driver.
     pub moving_max: usize,
     /// Wall time.
     pub clock: Clock,
@@ -78,7 +78,7 @@ impl fmt::Debug for MetaConfig {
 /// A command that failed or has an unknown outcome.
 #[derive(Debug, Error)]
 pub enum MetaError {
-    /// A rule forbids it: nothing was changed.
+    /// The change violates a rule. Nothing was changed.
     #[error(transparent)]
     Rejected(#[from] ClusterCommandError),
     /// The meta group has no reachable leader. Nothing was changed.

@@ -77,8 +77,8 @@ impl LogStore {
             && !range.is_empty()
             && range.end <= id.index + 1
         {
-            // raft-engine can forget in its clean-up that the last entries of a group were removed: they come back with a restart.
-            // Nothing follows them, so they are removed again.
+            // raft-engine's cleanup can lose the removal of a group's last entries, so they
+            // reappear after a restart. No entries follow them, so remove them again.
             let removed = Box::new(|outcome: Result<(), LogError>| {
                 if let Err(error) = outcome {
                     tracing::debug!(%error, "cannot remove purged entries yet");
@@ -241,7 +241,7 @@ impl RaftLogReader<Types> for LogStore {
         self.read(start, end)
     }
 
-    /// Bounded in bytes: this is what goes to a peer in one message.
+    /// Limits the result in bytes, because it is sent to a peer in one message.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,

@@ -45,7 +45,7 @@ pub(crate) struct Machine {
     pub(super) shard: ShardId,
     pub(super) state: Arc<dyn State>,
     common: Arc<Common>,
-    /// Held while rows change, and while a snapshot needs them not to.
+    /// Held while rows are modified, and while a snapshot needs them to be stable.
     pub(super) applied: AsyncMutex<Applied>,
     /// Held while a snapshot is written, adopted or installed. Locked before `applied`.
     pub(super) snapshotting: AsyncMutex<()>,
@@ -160,7 +160,7 @@ impl Machine {
 
     /// Makes the state durable and writes a snapshot of it. Applies wait only until the state has pinned its rows.
     ///
-    /// Returns the mark that a restart may expect to find at least.
+    /// Takes a snapshot. Returns the lowest applied mark that a restart can expect to find.
     pub(crate) async fn take_snapshot(&self) -> Result<AppliedMark, StateError> {
         let shard = self.shard;
         // Without the lock: this syncs the rows of all shards and may take long.

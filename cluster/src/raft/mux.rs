@@ -39,7 +39,7 @@ use crate::{
     wire,
 };
 
-/// Bytes of a frame, unless one message is larger: what follows on the connection should not wait for long.
+/// Maximum frame size, unless a single message is larger. Limits head-of-line blocking.
 const FRAME_BYTES_MAX: usize = 1 << 20;
 /// Maximum bytes queued for one peer. Each group has at most one large message in flight.
 const LANE_BYTES_MAX: usize = 64 << 20;
@@ -54,7 +54,7 @@ pub(crate) enum CallError {
     /// There is no link to the node.
     #[error("the node is not connected")]
     NotConnected,
-    /// Too much waits for the node.
+    /// The send queue for the node is full.
     #[error("the send queue for the node is full")]
     Busy,
     #[error("the node has no such group")]

@@ -21,12 +21,12 @@ pub(crate) struct Common {
     pub(crate) stopping: AtomicBool,
 }
 
-/// Most entries kept in memory. One is in flight per group when this node owns it; the others are for followers that are
-/// a little late.
+/// Maximum cached entries. One is in flight per group that this node owns. The others serve
+/// slightly lagging followers.
 const RECENT_ENTRIES_MAX: usize = 16;
-/// Most bytes of entries kept in memory between append and apply.
+/// Maximum bytes of entries cached between append and apply.
 const RECENT_BYTES_MAX: usize = 16 << 20;
-/// Most bytes of entries kept although they are applied: 64 groups may hold 4 MiB.
+/// Maximum bytes of applied entries that stay cached: 4 MiB for 64 groups.
 const APPLIED_BYTES_MAX: usize = 64 << 10;
 
 /// Cache of recent entries. It avoids disk reads for applying and for the slower follower.
@@ -37,7 +37,7 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
-    /// Adds what was just appended.
+    /// Caches newly appended entries.
     pub(crate) fn push(&mut self, entry: Entry) {
         if self
             .entries

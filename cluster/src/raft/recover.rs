@@ -196,7 +196,8 @@ pub(crate) fn accept_loss(
             log.set_meta(group, Meta::Vote, vote.into(), done);
         })?;
     }
-    // The log may begin only where a snapshot ends: rows that are damaged are rebuilt from there, and other nodes begin there.
+    // The log may start only where a snapshot ends, because damaged rows are rebuilt from the
+    // snapshot and other nodes start from it.
     let snapshot = state.snapshot(shard);
     let snapshot = snapshot.map_err(|error| Damage::from_state_error("take a snapshot", &error))?;
     let checkpoint = Checkpoint::from_mark(&snapshot.mark).encode();
@@ -278,7 +279,8 @@ fn check_continuity(applied: &Applied, store: &LogStore) -> Result<StateCheck, D
         return Ok(StateCheck::Consistent(applied.clone()));
     };
     if last.is_none_or(|last| last.index < id.index) {
-        // Applied means durable in the log first. If the log ends before, it lost what was acknowledged.
+        // Entries are durable in the log before they are applied. A log that ends earlier has lost
+        // acknowledged entries.
         return Err(Damage::new(format!(
             "the log ends at {}, but entries up to {} were applied: the log lost acknowledged entries",
             index_of(last),
@@ -313,7 +315,7 @@ fn rebuild(
         Err(damage) => damage.to_string(),
     };
     let Some(purged) = purged else {
-        // The log is whole: it alone rebuilds everything.
+        // The log is complete, so replaying it rebuilds the whole state.
         tracing::warn!(%shard, %failure, "rebuilding the shard's state from the Raft log, without a snapshot");
         state
             .drop_shard(shard)

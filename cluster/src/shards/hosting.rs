@@ -90,7 +90,7 @@ impl Shards {
             return Err(ChangeError::Replica("there is no such shard".to_owned()));
         }
         if !self.is_on_disk(shard) {
-            // Rows without a log are what is left of a replica that was being erased.
+            // Rows without a log are leftovers of a partly erased replica.
             self.erase(shard).await?;
         }
         let (limits, parts) = (self.config.limits, self.parts.clone());

@@ -239,9 +239,10 @@ impl Shards {
         }
     }
 
-    /// Makes the state durable, so that the next start has nothing to replay. Only a convenience: the log has it.
+    /// Makes the state durable, so that the next start has nothing to replay. This is only an
+    /// optimization: the log has all the data.
     async fn final_checkpoint(&self) {
-        // One call makes the rows of all shards durable; a damaged shard is not a shard to call it with.
+        // One call makes the rows of all shards durable, but it needs an undamaged shard.
         let hosted = self.hosted.all();
         let Some(shard) = hosted.values().find(|shard| !shard.is_quarantined()) else {
             return;
@@ -324,7 +325,7 @@ async fn start_all(
     for (id, begin) in which {
         let (parts, starting) = (parts.clone(), Arc::clone(&starting));
         tasks.spawn(async move {
-            // Never closed; without a permit the shard would only start at once.
+            // The semaphore is never closed. If it were, the shard would just start immediately.
             let permit = starting.acquire_owned().await.ok();
             let shard = Shard::start(id, parts.config.limits, parts, begin).await;
             drop(permit);

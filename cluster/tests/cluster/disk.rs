@@ -1,4 +1,4 @@
-//! Shards over the real stores: restarts, damage on disk, what a crash leaves.
+//! Tests shards on the real stores: restarts, disk corruption and crash recovery.
 
 #![expect(
     clippy::panic,

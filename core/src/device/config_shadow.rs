@@ -162,7 +162,7 @@ pub struct ConfigDelivery {
 }
 
 impl Default for ConfigDelivery {
-    /// The shadow `config`, and half of a document of 8 KiB.
+    /// Uses the shadow `config`, and half of the 8 KiB document limit.
     fn default() -> Self {
         Self {
             shadow: ShadowName::parse("config").ok(),

@@ -107,7 +107,7 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            // One a minute for 90 days is 130,000.
+            // One event per minute for 90 days makes 130,000 events.
             per_device: 200_000,
             per_shard: 1_000_000,
             bytes_per_device: 256 << 20,

@@ -19,13 +19,13 @@ use crate::{
     time::Timestamp,
 };
 
-/// A larger time is in milliseconds.
+/// Timestamps above this value are in milliseconds.
 const SECONDS_MAX: f64 = 1e11;
 /// The end of the year 9999.
 const MILLIS_MAX: f64 = 253_402_300_799_999.0;
 /// The start of 2020. An earlier time means that the clock was never set.
 const EARLIEST: Timestamp = Timestamp::from_millis(1_577_836_800_000);
-/// No two time zones are further apart.
+/// Maximum difference between two time zones.
 const AHEAD_MAX: Duration = Duration::from_hours(26);
 /// Maximum characters of a response that are stored with its command.
 const RESPONSE_CHARS_MAX: usize = 1024;
@@ -428,7 +428,8 @@ impl Mapping<'_> {
 
     fn decode_metrics(&mut self, decoder: &Decoder, device: &DeviceId, at: Timestamp) {
         let (payload, now) = (&self.message.payload, self.message.received_at);
-        // A value from a clock that is far off would stay the latest, or never become it.
+        // With a badly skewed clock, a value would remain the latest forever, or never become the
+        // latest.
         let at = streams::plausible(at, now).unwrap_or(now);
         let prefix = self.text(self.rule.metric_prefix.as_ref());
         let metric = self.names.get("metric").and_then(Json::as_str);

@@ -1,4 +1,4 @@
-//! A device that may spell its name in several ways gets its commands under the spelling that it subscribed to.
+//! Device name spellings. A device receives commands under the spelling that it subscribed with.
 
 use bytes::Bytes;
 use serde_json::json;

@@ -53,7 +53,7 @@ pub(crate) async fn with_cursor_encryption<T>(
     KEY.scope(key, handler).await
 }
 
-/// Wraps the key a page ended with.
+/// Encodes the last key of a page as a cursor.
 pub(crate) fn encode(key: &str) -> String {
     URL_SAFE_NO_PAD.encode(encrypt([&[PLAIN], key.as_bytes()].concat()))
 }

@@ -130,7 +130,7 @@ impl Problem {
         )
     }
 
-    /// A condition of the request that does not hold.
+    /// Reports a failed request precondition.
     pub(crate) fn precondition_failed(header: &str, current: Option<u64>) -> Self {
         ServiceError::precondition_failed(header, current).into()
     }

@@ -137,7 +137,7 @@ causes! {
     WriteStalled = "write_stalled",
     /// A newer connection of the same client took over.
     TakenOver = "taken_over",
-    /// An operator asked for it.
+    /// An operator requested the disconnect.
     Administrative = "administrative",
     /// The session was opened but could not be served. The client got no successful CONNACK.
     Refused = "refused",

@@ -83,7 +83,7 @@ impl Kind {
             | Self::StorageFull
             | Self::Quarantined
             | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
-            // 503 promises that nothing was done
+            // Not 503, which guarantees that the request had no effect.
             Self::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
             Self::IdentityProvider => StatusCode::BAD_GATEWAY,
         }
@@ -235,7 +235,7 @@ impl ServiceError {
         self
     }
 
-    /// A condition of the request that does not hold.
+    /// Reports a failed request precondition.
     pub fn precondition_failed(header: &str, current: Option<u64>) -> Self {
         let detail = match current {
             Some(version) => {

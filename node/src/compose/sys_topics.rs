@@ -120,7 +120,7 @@ impl Status {
         &self.topics
     }
 
-    /// Every topic with its value, from a page of metrics.
+    /// Derives every topic and its value from the rendered metrics.
     fn values(&mut self, page: &str, now: Instant) -> Vec<(String, String)> {
         let sums = sums(page);
         self.advance(&sums, now);

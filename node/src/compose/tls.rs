@@ -277,7 +277,7 @@ impl TlsInputs {
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 
-    /// A client certificate is required where it is the identity.
+    /// Requires a client certificate if the listener identifies clients by certificate.
     fn mqtt(
         &self,
         identity: Identity,

@@ -148,7 +148,7 @@ pub struct Http {
 #[derive(Clone, Debug)]
 pub struct Api {
     pub bind: SocketAddr,
-    /// Certificate and key, its own or those of `[tls]`.
+    /// The listener's own certificate and key, or those of `[tls]`.
     pub pair: CertificateFiles,
     pub requests_per_minute: u32,
 }

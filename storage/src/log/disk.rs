@@ -39,7 +39,7 @@ pub(super) fn group_of(region: u64) -> GroupId {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum WriteFailure {
-    /// No room: nothing of the batch was written.
+    /// The disk is full. No part of the batch was written.
     Full,
     /// The batch may or may not be on disk. The node must stop.
     Fatal(String),

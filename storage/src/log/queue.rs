@@ -19,7 +19,7 @@ use super::{
 };
 use crate::space::DiskSpace;
 
-/// Most bytes written in one flush, so that one large append does not delay all others for long.
+/// Maximum bytes per flush, so that one large append does not delay all others for long.
 const FLUSH_BYTES_MAX: usize = 8 << 20;
 /// Queue limit in bytes. Above it, appends block.
 const QUEUE_BYTES_MAX: usize = 64 << 20;

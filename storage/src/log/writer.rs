@@ -149,7 +149,8 @@ impl Writer {
                         // entries first.
                         batch.compact(group, u64::MAX);
                     }
-                    // Not deleted: raft-engine can forget deletions of keys in its clean-up, and the cut would come back.
+                    // Overwrite the key instead of deleting it. raft-engine's cleanup can lose
+                    // deletions, which would restore the truncation.
                     batch.put(region, KEY_TRUNCATION, &NO_TRUNCATION.to_le_bytes())?;
                 }
                 batch.append(group, entries)
@@ -202,7 +203,7 @@ impl Writer {
 
     fn note_high_water(&self) {
         if let Err(error) = self.high_water.raise(self.flush) {
-            // the mark is a lower bound: an old one is still true
+            // The mark is a lower bound, so a stale mark is still valid.
             tracing::warn!(%error, "cannot write the high-water mark of the Raft log");
         }
     }

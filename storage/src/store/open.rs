@@ -127,8 +127,8 @@ fn try_to_open(
     Ok((rows, shards))
 }
 
-/// Removes page tables that sled began to write and did not rename: it would take one for the latest, and call the whole
-/// store corrupt.
+/// Removes page tables that sled started to write but did not rename. Otherwise sled would treat
+/// one as the latest and report the whole store as corrupt.
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     let files = match fs::read_dir(dir) {
         Ok(files) => files,

@@ -78,7 +78,7 @@ impl CommandContext<'_> {
             return Ok(Vec::new());
         };
         if let Some(lost) = theirs.to_write().filter(|_| theirs.exists()) {
-            // The site must not learn what the cloud has.
+            // Do not reveal the cloud's data to the site.
             let kept = ConflictingWrite {
                 end: SyncSide::Cloud,
                 at,

@@ -43,7 +43,7 @@ pub(super) enum PacketError {
     Forged,
     /// From this node's own id.
     Mirrored,
-    /// Seen before, or too old to know.
+    /// A replayed packet, or one older than the replay window.
     Replayed,
     /// Sent by a superseded boot of the peer, or addressed to an earlier boot of this node.
     Stale,

@@ -1,4 +1,4 @@
-//! One connection after its handshake: reading, writing, and noticing that it is dead.
+//! An established connection: reading, writing and failure detection.
 
 use std::{
     fmt,

@@ -16,7 +16,7 @@ use crate::link::Service;
 pub(super) const VERSIONS: Versions = Versions { min: 1, max: 1 };
 
 const MAGIC: [u8; 8] = *b"umbel-lk";
-/// More than any hello of any release takes.
+/// Upper bound on the size of a hello message in any release.
 const HELLO_BYTES_MAX: usize = 4096;
 
 /// A range of versions.
@@ -27,7 +27,7 @@ pub(super) struct Versions {
 }
 
 impl Versions {
-    /// The newest version both speak.
+    /// Returns the newest version that both sides support.
     pub(super) fn common(self, other: Self) -> Option<u16> {
         let newest = self.max.min(other.max);
         (newest >= self.min.max(other.min)).then_some(newest)

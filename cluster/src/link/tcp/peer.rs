@@ -117,14 +117,14 @@ impl Remote {
         drop(self.dropped.subscribe().wait_for(|left| *left).await);
     }
 
-    /// Ends all connections to it.
+    /// Closes all connections to the peer.
     pub(super) fn cut(&self, why: &'static str) {
         for conn in self.conns() {
             conn.cut(why);
         }
     }
 
-    /// All connections to it that are up.
+    /// All established connections to the peer.
     pub(super) fn conns(&self) -> impl Iterator<Item = Arc<Conn>> {
         self.lanes.iter().filter_map(ArcSwapOption::load_full)
     }

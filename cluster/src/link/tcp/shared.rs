@@ -79,7 +79,7 @@ pub(super) struct Shared {
     pub(super) banned: RwLock<BTreeSet<NodeId>>,
     /// The advertised address, set once all peers support the field.
     pub(super) address: RwLock<Option<SocketAddr>>,
-    /// Older releases cannot read what this cluster may have written.
+    /// The oldest accepted release. Older ones may be unable to read this cluster's data.
     pub(super) oldest_release: RwLock<Release>,
     pub(super) served: Mutex<BTreeMap<(NodeId, Lane), Arc<InboundConnection>>>,
     /// The last logged rejection, for deduplication.

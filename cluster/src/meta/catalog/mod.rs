@@ -52,7 +52,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// A change that failed or has an unknown outcome.
 #[derive(Debug, Error)]
 pub enum CatalogError {
-    /// A rule forbids it: nothing was changed.
+    /// The change violates a rule. Nothing was changed.
     #[error(transparent)]
     Rejected(#[from] ChangeError),
     /// The meta group could not decide it.

@@ -144,7 +144,8 @@ impl Group {
         if timers.spoke {
             timers.answered_in_time = heard;
         }
-        // Answers that come too late for a lease do not renew the allowance: others may be able to serve.
+        // Responses that arrive too late for a lease do not renew the allowance, because another
+        // node may be able to serve.
         let silence_max = self.config.election_max.saturating_mul(2);
         let in_vain = now.since(timers.answered_in_time.max(since));
         if now.since(heard) > silence_max && in_vain > silence_max + self.allowance(now) {

@@ -1,4 +1,4 @@
-//! Shards of several nodes in one process, over a net in memory and disks in memory.
+//! Tests replicated shards in one process, with an in-memory network and in-memory disks.
 
 #![expect(
     clippy::print_stdout,

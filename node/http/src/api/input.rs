@@ -325,7 +325,7 @@ impl Parameters {
         response
     }
 
-    /// The `Link` to the page behind `cursor`.
+    /// Builds the `Link` header for the page after `cursor`.
     fn next_link(&self, cursor: &str) -> Option<HeaderValue> {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(self.pairs.iter().filter(|(name, _)| name != "cursor"));

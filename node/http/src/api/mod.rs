@@ -97,7 +97,7 @@ impl Context {
     }
 }
 
-/// Our API as a router, behind a guard. Event streams end once `stop` holds true.
+/// Builds the API router, protected by `guard`. Event streams end when `stop` becomes true.
 pub fn router(
     services: Arc<Services>,
     guard: Guard,

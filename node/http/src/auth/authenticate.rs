@@ -149,7 +149,7 @@ pub(super) async fn authenticate(
     if let Some(Ok(left) | Err((left, _))) = left {
         super::rate_limit_headers::insert(left, response.headers_mut());
     }
-    // A login or a logout has set it already.
+    // Skip the rotation if a login or logout has already set the cookie.
     if let Some(secret) = due
         && !response.headers().contains_key(header::SET_COOKIE)
     {

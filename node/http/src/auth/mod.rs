@@ -1,10 +1,12 @@
-//! Who asks, and what they may do.
+//! Authentication and authorization of HTTP requests.
 //!
-//! A request is somebody's before a handler sees it: the guard finds out whose, from a token, a session, a device's
-//! certificate, or because it came in where nobody has to say, and puts the `Principal` into its extensions
-//! (`authenticate`). Then it looks up what the route needs (its `RoutePolicy`) and whether that somebody has it (`authorize`). What a right
-//! leaves out of lists and streams is for their handlers (`Scope`). Who there is, and what proves it, is decided behind
-//! [`Gatekeeper`].
+//! The guard runs before the handler. `authenticate` identifies the caller from a token, a session
+//! or a device certificate, or by a listener that requires no credentials. It stores the
+//! `Principal` in the request's extensions. `authorize` then checks that the principal has the
+//! permission that the route's `RoutePolicy` requires.
+//!
+//! Handlers must filter lists and streams by the permission's `Scope` themselves. [`Gatekeeper`]
+//! looks up users and verifies their credentials.
 
 mod authenticate;
 mod authorize;
@@ -49,7 +51,7 @@ enum AuthMode {
 }
 
 impl Guard {
-    /// For a listener without TLS.
+    /// Creates the guard for a listener without TLS.
     pub fn plain(gatekeeper: Arc<dyn Gatekeeper>) -> Self {
         let entry = AuthMode::Plain;
         Self { gatekeeper, entry }

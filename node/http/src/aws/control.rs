@@ -22,7 +22,7 @@ use crate::{
     server::policy::PolicyTable,
 };
 
-/// What the control plane needs beside the services.
+/// Dependencies of the control plane in addition to the services.
 pub struct Control {
     /// Resolves signing tokens.
     pub gatekeeper: Arc<dyn Gatekeeper>,

@@ -15,7 +15,7 @@ use crate::problem::{Kind, Problem};
 
 const ERROR_TYPE: HeaderName = HeaderName::from_static("x-amzn-errortype");
 
-/// The exceptions of both planes; boto3 makes a class of each.
+/// Exceptions of the data plane and the control plane. boto3 generates a class for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exception {
     InvalidRequest,

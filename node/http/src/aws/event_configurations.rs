@@ -20,7 +20,8 @@ use super::{
     wire::{json_response, parse_body},
 };
 
-/// Types in AWS's list for which there are no events to switch. Scripts that set all types name them, too.
+/// AWS event types for which Umbel publishes no events. Scripts that configure all types include
+/// them.
 const WITHOUT_EVENTS: [&str; 3] = ["POLICY", "CERTIFICATE", "CA_CERTIFICATE"];
 
 pub(super) fn routes() -> Vec<Route> {

@@ -1,4 +1,4 @@
-//! Reading requests: names, query parameters, and the MQTT 5 headers. boto3 checks none of them.
+//! Request parsing: names, query parameters and MQTT 5 headers. boto3 validates none of them.
 
 use std::ops::RangeInclusive;
 
@@ -50,7 +50,8 @@ impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Segment
     }
 }
 
-/// Query parameters. Unknown ones are ignored, as AWS does; of a repeated one the first counts.
+/// Query parameters. Unknown parameters are ignored, as on AWS. If one is repeated, the first value
+/// is used.
 pub(super) struct Parameters(Vec<(String, String)>);
 
 impl<S: Send + Sync> FromRequestParts<S> for Parameters {
@@ -100,7 +101,7 @@ impl Parameters {
         }
     }
 
-    /// The shadow of `?name=`; none is the classic one.
+    /// Returns the shadow selected by `?name=`. The default is the classic shadow.
     pub(super) fn shadow(&self) -> Result<Option<ShadowName>, AwsError> {
         self.get("name")
             .map(ShadowName::parse)

@@ -27,7 +27,7 @@ pub(super) fn after<K: FromStr>(parameters: &Parameters) -> Result<Option<K>, Aw
         .map_err(|_foreign| AwsError::invalid("Invalid nextToken"))
 }
 
-/// A page, and the token of the next one if more was found than fits.
+/// Returns one page, and the token of the next page if there are more results.
 pub(super) fn page<T>(
     mut found: Vec<T>,
     limit: usize,

@@ -56,7 +56,7 @@ pub(super) async fn publish(
     Ok(accepted(&request))
 }
 
-/// The message without QoS and retain.
+/// Builds the message, without setting the QoS and the retain flag.
 pub(super) fn message(
     now: Timestamp,
     topic: String,

@@ -182,7 +182,7 @@ impl ReloadableTls {
         Self(Arc::new(ArcSwap::new(config)))
     }
 
-    /// Offers `config` from the next handshake on.
+    /// Uses `config` for all subsequent handshakes.
     pub fn replace(&self, config: Arc<ServerTls>) {
         self.0.store(config);
     }

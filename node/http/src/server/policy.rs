@@ -23,7 +23,7 @@ pub(crate) mod prelude {
     pub(crate) use umbel_services::certificates::EnrolmentMethod;
 }
 
-/// What a route requires of its caller.
+/// The permission that a route requires of its caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Permission {
     /// No credentials: probes and login.

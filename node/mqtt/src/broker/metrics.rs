@@ -107,7 +107,7 @@ pub(crate) enum DropReason {
     NotAuthorized,
     /// The commit failed.
     NotStored,
-    /// The connection ended with it in the queue.
+    /// The connection closed while the message was queued.
     ConnectionEnded,
     /// Its row cannot be read.
     Unreadable,

@@ -80,7 +80,8 @@ fn protocol(reader: &mut Reader<'_>) -> Result<(ProtocolVersion, bool), Malforme
         (b"MQTT", 4) => Ok((ProtocolVersion::V311, is_bridge)),
         (b"MQTT", 5) if !is_bridge => Ok((ProtocolVersion::V5, false)),
         (b"MQIsdp", 3) => Ok((ProtocolVersion::V31, is_bridge)),
-        // Above 5 the client understands CONNACK of 5 better than of 3.1.1.
+        // A client with a level above 5 is more likely to understand an MQTT 5 CONNACK than a 3.1.1
+        // one.
         (_, 6..) if !is_bridge => Err(unsupported(ProtocolVersion::V5)),
         _ => Err(unsupported(ProtocolVersion::V311)),
     }

@@ -138,7 +138,7 @@ pub(super) fn read_properties<'a>(
 
 const fn not_allowed(id: u8) -> Malformed {
     Malformed::new(match id {
-        // The one the specification calls a protocol error by name (MQTT-3.3.4-6).
+        // The specification explicitly makes this a protocol error (MQTT-3.3.4-6).
         id::SUBSCRIPTION_ID => MalformedCause::SubscriptionId,
         _ => MalformedCause::Property,
     })

@@ -1,4 +1,4 @@
-//! Reads the elements of a packet from a slice, and refuses what MQTT refuses.
+//! Reads packet fields from a slice, and rejects those that MQTT forbids.
 
 use std::num::NonZeroU16;
 
@@ -131,7 +131,8 @@ pub(super) fn has_wildcard(text: &str) -> bool {
     text.bytes().any(|byte| matches!(byte, b'+' | b'#'))
 }
 
-/// UTF-8 without NUL (MQTT-1.5.4-2) and without what a receiver may refuse: control characters and noncharacters.
+/// UTF-8 without NUL (MQTT-1.5.4-2), control characters or noncharacters. A receiver may reject the
+/// latter two.
 fn check_text(bytes: &[u8]) -> Result<&str, Malformed> {
     let text = std::str::from_utf8(bytes)
         .ok()

@@ -1,4 +1,4 @@
-//! The elements packets are made of (MQTT 5.0, 1.5).
+//! MQTT data representations (MQTT 5.0, 1.5).
 
 use bytes::{BufMut, BytesMut};
 

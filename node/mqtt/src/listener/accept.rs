@@ -126,7 +126,8 @@ impl<G: Admission> AcceptLoop<G> {
                     } else {
                         tracing::warn!(%error, listener = %self.config.id, "cannot accept a connection");
                     }
-                    // The error stays until files are free again: without a pause this would spin.
+                    // The error persists until file descriptors are freed. Without a delay, this
+                    // loop would spin.
                     tokio::select! {
                         () = self.stop.cancelled() => return,
                         () = sleep(BACKOFF.delay(failures, 0)) => {},
@@ -206,7 +207,7 @@ impl<G: Admission> AcceptLoop<G> {
         }
     }
 
-    /// Gives the connection its task. The permit of the connection limit goes with it.
+    /// Spawns the connection's task, which holds the permit of the connection limit.
     fn spawn<S: Stream>(
         &self,
         permit: OwnedSemaphorePermit,
@@ -362,7 +363,7 @@ fn certificates_of<S>(stream: &TlsStream<S>) -> Option<Arc<[CertificateDer<'stat
 struct SpareDescriptor(Option<File>);
 
 impl SpareDescriptor {
-    /// Most connections refused before the next pause.
+    /// Maximum connections rejected before the next pause.
     const REFUSED_MAX: usize = 32;
 
     fn new() -> Self {

@@ -35,7 +35,7 @@ struct Inner {
 struct Table {
     next: u64,
     by_age: BTreeMap<u64, Waiting>,
-    /// The same by address, then age.
+    /// The same connections, indexed by address and then by age.
     by_address: HashMap<IpAddr, BTreeSet<u64>>,
 }
 

@@ -247,7 +247,8 @@ impl Session {
         let pending = Pending::Waiting(ticket);
         {
             let mut state = self.state()?;
-            // a client may leave as many open as there are identifiers: some send their whole queue at once
+            // A client may have every packet ID in flight: some clients send their whole queue at
+            // once.
             state
                 .inbound
                 .insert(id, Inbound::Committing(pending.clone()));

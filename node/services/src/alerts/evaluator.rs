@@ -96,7 +96,7 @@ impl AlertDefinitions {
     }
 }
 
-/// A rule between two evaluations.
+/// The state of a rule between evaluations.
 struct ScheduledRule {
     due: Instant,
     memory: RuleState,
@@ -117,7 +117,7 @@ struct Evaluator {
     attempts: JoinSet<Outcome>,
     /// The delivery of each task.
     attempting: BTreeMap<Id, u64>,
-    /// Kept until they are stored: forgetting one would send its message again.
+    /// Kept until stored, because losing an outcome would send its notification again.
     attempted: BTreeMap<u64, Outcome>,
     series: Arc<Mutex<Series>>,
     /// The task that deletes old silences, and its next run time.
@@ -343,7 +343,7 @@ impl Evaluator {
         {
             let open = open.remove(&rule.name).unwrap_or_default();
             if let Some(waiting) = self.waiting.get_mut(&rule.name) {
-                // An alert fires when its hold is over, and not up to a whole interval later.
+                // Fire the alert as soon as its hold period ends, not up to a whole interval later.
                 waiting.due = open
                     .fires_in
                     .map_or(waiting.due, |left| waiting.due.min(began + left));

@@ -39,7 +39,7 @@ pub struct CatalogSettings {
 /// A catalog change failed, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
-    /// A rule forbids it: nothing was changed.
+    /// The change violates a rule. Nothing was changed.
     #[error(transparent)]
     Rejected(#[from] ChangeError),
     /// The caller would grant permissions that it lacks: nothing was changed.

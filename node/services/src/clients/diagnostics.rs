@@ -1,4 +1,4 @@
-//! Traces, slow consumers and subscriptions of operators, over all nodes.
+//! Cluster-wide traces, slow consumers and operator subscriptions.
 
 use std::collections::BTreeMap;
 

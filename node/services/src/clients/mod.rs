@@ -65,7 +65,7 @@ impl ClientService {
         self.list_clients(after, limit).boxed()
     }
 
-    /// One client, even if it left no session behind.
+    /// Returns a client, even if it no longer has a session.
     pub fn get<'a>(&'a self, id: &'a ClientId) -> BoxFuture<'a, Result<Option<Client>, Refused>> {
         self.find_client(id).boxed()
     }

@@ -44,7 +44,7 @@ pub fn serve_broker(transport: &Arc<dyn Transport>, broker: &Arc<Broker>) {
     transport.serve(Service::Broker, Arc::new(handler));
 }
 
-/// The transport outlives what it serves, and must not keep it alive.
+/// Holds a weak reference, because the transport outlives the broker and must not keep it alive.
 struct BrokerHandler(Weak<Broker>);
 
 impl Handler for BrokerHandler {
@@ -149,7 +149,7 @@ where
     A: serde::Serialize,
     R: serde::de::DeserializeOwned + Send + 'static,
 {
-    // Queued before this returns: the order of the calls is the order of arrival.
+    // The message is queued before this returns, so messages arrive in call order.
     let answer = transport.request(to, service, wire::encode(ask), within);
     Box::pin(async move {
         let bytes = answer.await?;

@@ -59,11 +59,11 @@ pub struct LocalNode {
     pub history: LocalHistory,
     pub media: LocalMedia,
     pub nodes: Arc<dyn Nodes>,
-    /// None in a cluster of one.
+    /// `None` in a single-node cluster.
     pub transport: Option<Arc<dyn Transport>>,
     pub control_plane: Arc<dyn ControlPlane>,
     pub clock: Arc<dyn Clock>,
-    /// None in a cluster of one.
+    /// `None` in a single-node cluster.
     pub clocks: Option<Arc<ClockOffsets>>,
     pub started_at: Timestamp,
     pub cuts: SnapshotReaders,
@@ -174,7 +174,7 @@ impl ClusterService {
         Box::pin(std::future::ready(Err(denied)))
     }
 
-    /// Waits until a shard has the owner it was given.
+    /// Waits until the assigned node owns the shard.
     async fn wait_for_transfer(&self, shard: ShardId, to: NodeId) -> Result<(), OperatorError> {
         let mut changes = self.0.nodes.changes();
         let arrived = async {

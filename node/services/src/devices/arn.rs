@@ -4,7 +4,7 @@ use ring::digest::{SHA256, digest};
 use umbel_actors::DeviceView;
 use umbel_core::ids::Name;
 
-/// There are no accounts here, and scripts expect twelve digits.
+/// Placeholder account ID. Umbel has no AWS accounts, but scripts expect twelve digits.
 pub const ACCOUNT: &str = "000000000000";
 
 pub fn arn(region: &str, kind: &str, name: &str) -> String {

@@ -25,7 +25,7 @@ use crate::{
     json::{merge_objects, spec_field, spec_fields},
 };
 
-/// An ARN has a region, and a cluster has none.
+/// Placeholder region. An ARN needs one, but a cluster has none.
 const REGION: &str = "us-east-1";
 
 struct Event {

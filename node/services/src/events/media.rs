@@ -60,7 +60,7 @@ impl LocalMedia {
         let keep = (settings.event_retention, settings.files.keep);
         let machine = Machine {
             clock: Arc::clone(clock),
-            // The folder may be a link to a disk of its own, or not be there yet.
+            // The directory may be a symlink to a separate disk, or may not exist yet.
             probes: [
                 file_system_probe(&settings.files.folder),
                 file_system_probe(&settings.data_dir),

@@ -121,7 +121,8 @@ impl Relay {
         })
     }
 
-    /// Reads after a number, or from now on. `sources` are read while there are readers.
+    /// Subscribes after a sequence number, or to new events only. `sources` are read only while
+    /// there are readers.
     pub(super) fn events(
         self: &Arc<Self>,
         after: Option<u64>,

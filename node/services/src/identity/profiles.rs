@@ -57,7 +57,7 @@ impl ActiveProfiles {
         true
     }
 
-    /// Connections share the patterns of a policy, so each union is made once.
+    /// Returns the union of two policies, cached so that connections share its patterns.
     fn union(&self, own: &Policy, profile: &Policy) -> Policy {
         let mut unions = self.unions.lock();
         if let Some([.., both]) = unions

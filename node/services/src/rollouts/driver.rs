@@ -193,7 +193,7 @@ impl Driver {
         wanted: u64,
     ) -> bool {
         let (counts, shards) = (progress.observed.counts, &progress.shards);
-        // Changes that are queued wait for the cluster, not for devices, and no pause would hold them back.
+        // Queued changes wait for the cluster, not for devices, and pausing would not stop them.
         let is_written = rollout.definition.action.is_reversible();
         let behind = if is_written {
             counts.get(Status::Queued)

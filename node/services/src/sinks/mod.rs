@@ -26,7 +26,7 @@ pub struct Gathered<T> {
 }
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Dead letters are read from a disk.
+/// Timeout of dead-letter requests, which read from disk.
 const DEAD_LETTER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Reports on and controls the sinks of all nodes.

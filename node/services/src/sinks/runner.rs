@@ -165,7 +165,7 @@ pub fn check(catalog: &CatalogStore, change: &Change) -> Result<(), ChangeError>
     }
 }
 
-/// The broker holds the sinks, so these must not hold the broker.
+/// Uses weak references to avoid a cycle: the broker owns the sinks.
 struct SinkHost {
     me: NodeId,
     nodes: Weak<dyn Nodes>,

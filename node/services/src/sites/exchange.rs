@@ -203,7 +203,8 @@ impl ExchangeLoop {
         }
     }
 
-    /// The last round of an exchange asks for nothing, so that nothing is left to acknowledge.
+    /// Runs one round of an exchange. The last round requests no changes, so that none are left
+    /// unacknowledged.
     async fn round(&mut self, dialer: &Dialer, is_last: bool) -> Result<RoundOutcome, LinkError> {
         let (sites, rows) = (Arc::clone(&self.sites), self.sites.site_store()?);
         let (link, restores) = self.link().await?;

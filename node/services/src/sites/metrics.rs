@@ -52,7 +52,7 @@ pub fn describe() {
     );
 }
 
-/// Sets the gauges of a site; to 0 without a link.
+/// Sets the gauges of a site, or resets them to 0 if it has no link.
 pub(super) fn update_gauges(site: &str, link: Option<&Link>, backlog: Backlog, now: Timestamp) {
     let set = |name: &'static str, value: f64| gauge!(name, "site" => site.to_owned()).set(value);
     set(

@@ -29,7 +29,7 @@ pub enum LinkError {
     /// A certificate could not be changed.
     #[error(transparent)]
     Certificate(#[from] certificates::Refused),
-    /// There is no link of this site.
+    /// The site has no link.
     #[error("the site `{0}` is not linked")]
     NotLinked(String),
     /// The caller's credentials are not valid for the site.

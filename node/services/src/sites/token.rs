@@ -15,7 +15,7 @@ const URLS_MAX: usize = 16;
 /// Leaves room for the prefix in the name of the site's CA.
 const SITE_BYTES_MAX: usize = 100;
 
-/// There is no `Debug`, because of the secret.
+/// Does not implement `Debug`, because it contains the secret.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Token {
     pub(super) site: String,

@@ -33,7 +33,7 @@ pub(super) const ADMIN: &str = "admin";
 const AWS_TOKEN: &str = "aws";
 /// Excludes characters that look alike.
 const PASSWORD_ALPHABET: &[u8] = b"abcdefghjkmnpqrstuvwxyz23456789";
-/// Groups of five: 99 bits.
+/// Number of five-character groups in a generated password, for 99 bits of entropy.
 const PASSWORD_GROUPS: usize = 4;
 /// Initial retry delay. The cluster may have no quorum yet.
 const BACKOFF: Backoff = Backoff {

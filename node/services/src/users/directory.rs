@@ -101,7 +101,7 @@ pub(super) enum CachedCredential {
 pub(super) struct DirectorySnapshot {
     /// The catalog that it was read from.
     source: Catalog,
-    /// Roles, and the groups that these may name.
+    /// Roles, and the groups that they may reference.
     roles: Catalog,
     pub(super) people: SharedMap<Name, CachedUser>,
     pub(super) passes: SharedMap<Name, Arc<CachedToken>>,

@@ -1,8 +1,9 @@
-//! People and programs: who there is, what proves it, and what they may do.
+//! Users and API tokens: identities, credentials and permissions.
 //!
-//! The catalog says who there is. [`UserService`] follows it and answers for the doors of the API ([`Gatekeeper`]) from memory;
-//! what changes people, their sessions and their tokens goes through the catalog and so holds on every node. Passwords of MQTT
-//! apps are checked in the same place ([`PasswordChecker`]).
+//! The catalog stores the users. [`UserService`] watches the catalog and authenticates requests for
+//! the API listeners from memory ([`Gatekeeper`]). Changes to users, sessions and tokens go through
+//! the catalog, so they apply on every node. This module also verifies the passwords of MQTT apps
+//! ([`PasswordChecker`]).
 
 mod aws_keys;
 mod bootstrap;

@@ -20,7 +20,7 @@ pub struct Busy;
 pub(crate) struct HashPool {
     turns: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
-    /// Checked for users that do not exist, so that they take as long as those that do.
+    /// Dummy hash, verified for unknown users so that the check takes as long as for known users.
     decoy: Arc<str>,
 }
 

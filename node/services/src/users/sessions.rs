@@ -35,7 +35,7 @@ use crate::{
 const ROTATE_AFTER: Duration = Duration::from_hours(1);
 /// Time for which the previous secret stays valid, for requests in flight.
 const ROTATION_GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// Characters of a session's public id.
+/// Length of a session's public ID, in characters.
 const ID_CHARACTERS: usize = 20;
 /// Maximum stored length of the user agent.
 const AGENT_CHARACTERS_MAX: usize = 200;

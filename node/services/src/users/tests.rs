@@ -508,7 +508,7 @@ async fn first_user_is_created_once_with_a_private_password_file() {
     assert!(!file.exists(), "a user already exists");
 }
 
-/// Not a measurement: a check that walks over all tokens would take milliseconds.
+/// Not a benchmark. It detects a linear scan over all tokens, which would take milliseconds.
 #[tokio::test]
 async fn token_lookup_time_is_independent_of_token_count() {
     let house = Fixture::new();

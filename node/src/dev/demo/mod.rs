@@ -23,7 +23,7 @@ const REGISTRATION_CONCURRENCY: usize = 32;
 /// Fleet-wide report rate. Devices in a large fleet report less often.
 const REPORTS_PER_SECOND: usize = 200;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// From the last registration to the first outage.
+/// Delay between the last registration and the first outage.
 const FIRST_OUTAGE_AFTER: Duration = Duration::from_secs(15);
 const OUTAGE: Duration = Duration::from_mins(10);
 const BETWEEN_OUTAGES: Duration = Duration::from_mins(5);

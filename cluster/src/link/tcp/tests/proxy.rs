@@ -1,4 +1,4 @@
-//! A network that can be cut one way: bytes stop, connections stay.
+//! A proxy that simulates a one-way partition: traffic stops, but connections stay open.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

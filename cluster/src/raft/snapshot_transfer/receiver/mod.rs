@@ -22,7 +22,7 @@ use crate::{
     wire,
 };
 
-/// Takes snapshots for the groups of this node.
+/// Receives snapshots for the groups of this node.
 pub(crate) struct Receiver(pub(crate) Weak<LocalReplicas>);
 
 impl Handler for Receiver {

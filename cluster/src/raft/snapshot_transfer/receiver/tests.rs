@@ -1,4 +1,4 @@
-//! A snapshot that came is in place before the log that it replaces is cleared.
+//! Tests that a received snapshot is stored before the log that it replaces is cleared.
 
 use std::{
     sync::{

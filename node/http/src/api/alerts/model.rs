@@ -1,4 +1,4 @@
-//! Alerts and deliveries as the API shows them, and the schemas of rules, channels and silences.
+//! API models of alerts and deliveries, and the schemas of rules, channels and silences.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -10,7 +10,7 @@ use super::{super::Context, model::AnyResource};
 /// After this timeout, sites are returned without counts, for example while a shard has no owner.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Adds the numbers of devices to sites, and the last use to tokens.
+/// Adds device counts to sites, and the time of last use to tokens.
 pub(super) async fn add(
     context: &Context,
     scope: &Scope,

@@ -37,7 +37,7 @@ use crate::{
 /// Maximum lifetime of a join token.
 const TTL_SECONDS_MAX: u64 = 7 * 24 * 3600;
 const TTL_SECONDS_DEFAULT: u64 = 3600;
-/// From half a minute, in which a node restarts, to a month.
+/// Ranges from 30 seconds, enough for a node restart, to 30 days.
 const REPLACE_AFTER_SECONDS: RangeInclusive<u64> = 30..=30 * 24 * 3600;
 
 pub(super) fn routes() -> Vec<Route> {

@@ -1,4 +1,4 @@
-//! The rows of a table, page by page and one by one.
+//! Endpoints that list a table's rows and access single rows.
 
 use axum::{Extension, Json, http::StatusCode, response::Response};
 use serde::{Deserialize, Serialize};

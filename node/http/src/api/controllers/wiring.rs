@@ -1,4 +1,4 @@
-//! `GET /api/v1/devices/{id}/wiring`: the connectors and pins of a controller, with what its sensors measured last.
+//! `GET /api/v1/devices/{id}/wiring`: a controller's connectors, pins and latest sensor readings.
 
 use axum::{Json, extract::State};
 use futures_util::future::try_join_all;

@@ -1,4 +1,4 @@
-//! The live tools: traces of devices, an MQTT test client, retained messages and slow consumers.
+//! Live diagnostics: device traces, an MQTT test client, retained messages and slow consumers.
 
 mod messages;
 mod trace;

@@ -293,7 +293,7 @@ impl Trace {
                     .map(|entry| TraceEntry::new(*node, entry)),
             );
         }
-        // Stable: entries of one node and millisecond keep their order.
+        // The sort is stable, so entries from the same node and millisecond keep their order.
         items.sort_by_key(|entry| entry.at);
         let read: Vec<_> = read.into_iter().collect();
         Self {

@@ -1,4 +1,4 @@
-//! Events of boxes, and their pictures and clips.
+//! Uploads of events, pictures and clips from face-recognition boxes.
 
 use axum::{
     Extension, Json,

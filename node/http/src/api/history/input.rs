@@ -1,4 +1,4 @@
-//! Times, steps and metrics in a query.
+//! Parses the time, step and metric parameters of history queries.
 
 use umbel_core::{
     streams::{METRIC_BYTES_MAX, is_metric_name},

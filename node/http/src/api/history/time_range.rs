@@ -24,7 +24,7 @@ const UNITS: [(&str, u64); 8] = [
 
 /// The end of the year 9999.
 const MILLIS_MAX: u64 = 253_402_300_799_999;
-/// Numbers from here on are milliseconds: as seconds they would be in the year 5138.
+/// Timestamps from this value up are milliseconds. As seconds they would be in the year 5138.
 const MILLIS_FROM: u64 = 100_000_000_000;
 /// Fewer digits are more likely a year or a date than a time in the 1970s.
 const EPOCH_DIGITS_MIN: usize = 9;

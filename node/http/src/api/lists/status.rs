@@ -267,7 +267,8 @@ pub(super) async fn write(
     .await
 }
 
-/// Asks a device to sync: one that speaks MQTT gets a delta. False if it never fetched this list.
+/// Prompts a device to sync. An MQTT device receives a delta. Returns `false` if the device has
+/// never fetched this list.
 pub(super) async fn prompt(
     context: &Context,
     id: DeviceId,

@@ -1,4 +1,4 @@
-//! The failures that operations declare, and the pages that explain them.
+//! Error responses of API operations, and their documentation pages.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The spec of a profile, as the API describes it.
+//! API schema of a profile's spec.
 
 #![expect(dead_code, reason = "describes what core checks")]
 

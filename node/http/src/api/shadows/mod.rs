@@ -457,7 +457,7 @@ fn decode_reply<T: DeserializeOwned>(reply: Reply, path: &ShadowPath) -> Result<
     }
 }
 
-/// A shadow error as a problem.
+/// Converts a shadow error to problem details.
 fn rejected(error: ShadowError, path: &ShadowPath) -> Problem {
     let kind = match error.code {
         400 => return Problem::invalid("#", "invalid", error.message),

@@ -1,4 +1,4 @@
-//! The conflict log of a site. Both ends have the same.
+//! The conflict log of a site. The site and the cloud have the same log.
 
 use axum::{Extension, extract::State, response::Response};
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! The zones of a site, with the numbers of their devices.
+//! The zones of a site, with device counts.
 
 use std::collections::BTreeMap;
 

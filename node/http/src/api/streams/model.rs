@@ -1,4 +1,4 @@
-//! Streams and latest values as the API shows them.
+//! API models of streams and latest values.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Certificates: made here, or registered.
+//! AWS operations on certificates that Umbel issues or registers.
 //!
-//! One that is made here names nobody: [`principals`](self::principals) says whose it is. One that names a device is that
-//! device's.
+//! A certificate issued through this API names no device: [`principals`](self::principals) attaches
+//! it to one. A certificate that names a device belongs to that device.
 
 pub(super) mod ca_registration;
 pub(super) mod cas;
@@ -44,7 +44,7 @@ use crate::{audit::Change, problem::Problem};
 
 /// Recorded as the origin of these certificates.
 const CERTIFICATE_ORIGIN: &str = "aws";
-/// Longest certificate signing request that AWS takes.
+/// Maximum CSR length that AWS accepts.
 const REQUEST_BYTES_MAX: usize = 4096;
 
 pub(super) fn routes() -> Vec<Route> {

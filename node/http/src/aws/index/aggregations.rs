@@ -170,7 +170,7 @@ fn ensure_complete(tally: &Tally) -> Result<(), AwsError> {
     Err(AwsError::new(Exception::InvalidAggregation, why))
 }
 
-/// The values in order, each with how many things have it, if all are numbers.
+/// Returns the sorted values with the count of things for each, if all values are numbers.
 fn numbers(tally: &Tally) -> Option<Vec<(f64, f64)>> {
     let values = tally.values.iter().map(|(value, devices)| {
         let value = value.parse().ok().filter(|value: &f64| value.is_finite())?;

@@ -1,4 +1,4 @@
-//! Which certificates and [groups](crate::aws::groups::policies) have which policies.
+//! Attachments of policies to certificates and [groups](crate::aws::groups::policies).
 
 use axum::{
     Extension,

@@ -1,4 +1,6 @@
-//! `payloadTemplate`: JSON whose texts have placeholders. A text that is one placeholder becomes the value, with its type.
+//! `payloadTemplate`: JSON with placeholders in its strings.
+//!
+//! A string that consists of a single placeholder is replaced by the typed value.
 
 use std::collections::BTreeMap;
 

@@ -20,7 +20,7 @@ use umbel_core::time::Timestamp;
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 /// Maximum clock skew between client and node, as on AWS.
 const SKEW_MAX: Duration = Duration::from_mins(5);
-/// Names in `SignedHeaders`; clients sign about five.
+/// Maximum names in `SignedHeaders`. Clients sign about five.
 const HEADERS_MAX: usize = 64;
 const DATE: &str = "x-amz-date";
 const BODY_HASH: &str = "x-amz-content-sha256";

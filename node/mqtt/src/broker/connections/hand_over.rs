@@ -1,4 +1,4 @@
-//! A node that is drained sends its clients to others.
+//! Redirects the clients of a draining node to other nodes.
 
 use std::{sync::Arc, time::Duration};
 

@@ -39,7 +39,7 @@ pub(crate) struct Connections {
     /// Server references for drained clients.
     pub(super) other_servers: Mutex<Vec<String>>,
     meters: Meters,
-    /// For callers that only have a reference.
+    /// Lets methods that take `&self` obtain an `Arc`.
     this: Weak<Self>,
 }
 

@@ -20,13 +20,13 @@ pub(crate) struct Undelivered {
 /// The remaining rows of an ended durable session. Empty by default.
 #[derive(Debug, Default)]
 pub(crate) struct RemainingRows {
-    /// Some came by a shared subscription.
+    /// Some rows came from a shared subscription.
     pub(crate) has_shared: bool,
-    /// Rows up to here are of an earlier session.
+    /// Rows up to this sequence number belong to an earlier session.
     pub(crate) base: u64,
-    /// Rows from here on are of a later one.
+    /// Rows from this sequence number on belong to a later session.
     pub(crate) next: u64,
-    /// Up to here the client may have been sent them.
+    /// Rows up to this sequence number may have been sent to the client.
     pub(crate) sent: u64,
     /// Rows that are not known to be committed, or are already being reassigned.
     pub(crate) unsettled: BTreeSet<u64>,

@@ -234,7 +234,7 @@ pub enum RouteNotification {
 pub enum WireEvictReason {
     /// A newer connection of the same client took over.
     TakenOver,
-    /// An operator asked for it.
+    /// An operator requested the disconnect.
     Administrative,
     /// The client is no longer authorized.
     NotAuthorized,

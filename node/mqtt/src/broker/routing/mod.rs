@@ -43,7 +43,7 @@ pub(crate) struct Routing {
     pub(super) lent: share::SharedBackups,
     /// A client subscribed to this node's status topics.
     status_asked: AtomicBool,
-    /// For callers that only have a reference.
+    /// Lets methods that take `&self` obtain an `Arc`.
     this: Weak<Self>,
 }
 

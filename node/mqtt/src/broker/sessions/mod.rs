@@ -49,7 +49,7 @@ pub(crate) struct Sessions {
     away: offline_members::OfflineMembers,
     pub(super) leftovers: redistribute::Leftovers,
     wills: wills::Wills,
-    /// For callers that only have a reference.
+    /// Lets methods that take `&self` obtain an `Arc`.
     this: Weak<Self>,
 }
 

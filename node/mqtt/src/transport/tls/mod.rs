@@ -107,7 +107,7 @@ impl TlsHandle {
         Self(Arc::new(ArcSwap::new(config)))
     }
 
-    /// Offers `config` from the next handshake on.
+    /// Uses `config` for all subsequent handshakes.
     pub fn replace(&self, config: Arc<ServerTls>) {
         self.0.store(config);
     }

@@ -54,11 +54,11 @@ struct Frame {
 /// The state between two reads.
 #[derive(Debug, Default)]
 pub(super) struct FrameDecoder {
-    /// A header that has not come completely.
+    /// A partially received header.
     header: [u8; HEADER_BYTES_MAX],
     header_len: usize,
     frame: Option<Frame>,
-    /// The payload of a control frame that has not come completely.
+    /// The partially received payload of a control frame.
     control: Vec<u8>,
     /// The message continues in the next frame.
     is_unfinished: bool,

@@ -1,4 +1,4 @@
-//! MQTT over WebSocket (MQTT 5.0, 6): a byte stream in binary messages, cut anywhere.
+//! MQTT over WebSocket (MQTT 5.0, 6): a byte stream split arbitrarily into binary messages.
 
 mod forwarded;
 mod frames;
@@ -130,7 +130,8 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     };
     let upgrade = accept_hdr_async_with_config(stream, judge, Some(config));
     match timeout(limits.handshake_timeout, upgrade).await {
-        // The library reads the request and nothing behind it; from here on frames are read as they come.
+        // The library does not read past the upgrade request. From here on, frames are parsed as
+        // they arrive.
         Ok(Ok(socket)) => Ok((WebSocketBytes::new(socket.into_inner()), client)),
         Ok(Err(error)) => Err(UpgradeError::Handshake(Box::new(error))),
         Err(_) => Err(UpgradeError::Timeout),

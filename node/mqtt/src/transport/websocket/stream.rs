@@ -105,7 +105,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketBytes<S> {
         let this = self.get_mut();
         if !this.is_closing {
             this.is_closing = true;
-            // A Close frame of the client has its answer already.
+            // If the client sent a Close frame, it has already been answered.
             if this.frames.ended().is_none() {
                 frames::put_close(&mut this.out);
             }

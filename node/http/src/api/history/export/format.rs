@@ -1,4 +1,4 @@
-//! The lines of an export.
+//! Line formats of history exports.
 
 use std::{borrow::Cow, fmt::Write as _};
 

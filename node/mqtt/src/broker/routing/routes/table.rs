@@ -51,7 +51,7 @@ struct Source {
     is_complete: bool,
     /// A snapshot is in progress.
     is_open: bool,
-    /// There were too many filters to keep: it gets every message.
+    /// The node has too many filters to track, so it receives every message.
     is_coarse: bool,
     entries: usize,
     /// Entries of this generation.

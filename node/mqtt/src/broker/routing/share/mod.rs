@@ -305,7 +305,7 @@ impl Routing {
         };
         let pick = letter.pick(filter, dest, worst == MemberReadiness::Offline);
         if node == self.common.nodes.me() {
-            // the shard came here meanwhile
+            // The shard has moved to this node in the meantime.
             let picked = self.handle_pick(node, pick).await;
             return picked.map_or(OfferResult::Unavailable, |reply| {
                 evaluate_response(Ok(&PeerResponse::Routes(reply)))

@@ -146,7 +146,7 @@ impl DurableSessions {
     /// Records that a generation's row is committed.
     pub(super) fn generation_written(&self, shard: ShardId, generation: u64) {
         if let Some(shard) = self.shard(shard) {
-            // a later term may have begun another
+            // A later term may have started another generation.
             shard
                 .lock()
                 .generation
