@@ -4,7 +4,6 @@
 //! modules read user input or report state.
 
 mod backup;
-mod warnings;
 pub mod cli;
 pub mod clock;
 pub mod compose;
@@ -23,5 +22,6 @@ pub mod telemetry;
 #[cfg(test)]
 mod tests;
 pub mod threads;
+mod warnings;
 
 pub use self::run::main;

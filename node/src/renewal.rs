@@ -19,7 +19,7 @@ use umbel_pki::{
 };
 use umbel_services::certificates::Signers;
 
-use crate::{warnings, compose::TlsListeners, config::Config};
+use crate::{compose::TlsListeners, config::Config, warnings};
 
 /// Folder below the data folder.
 const FOLDER: &str = "certificates";

@@ -21,7 +21,7 @@ use umbel_ctl::{
 };
 
 use crate::{
-    backup, warnings,
+    backup,
     cli::{
         Cli, ClusterCommand, Command, ConfigCommand, DevArgs, NodeArgs, RestoreArgs, UserCommand,
     },
@@ -33,7 +33,7 @@ use crate::{
     preflight::{self, PreflightError},
     private, recover,
     systemd::{self, notify},
-    telemetry, threads,
+    telemetry, threads, warnings,
 };
 
 /// `EX_USAGE` of sysexits.h.

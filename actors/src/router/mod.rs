@@ -220,10 +220,11 @@ impl FleetRouter {
         let held = opened.and_then(|opened| {
             let now = inner.fleet.common.clock.tick();
             let beat = opening.complete(opened.epoch, now);
-            beat.map(|beat| (opened, beat)).map_err(|ConnectionNotHeld| {
-                is_superseded = true; // a newer connection took over
-                Refused::Unknown
-            })
+            beat.map(|beat| (opened, beat))
+                .map_err(|ConnectionNotHeld| {
+                    is_superseded = true; // a newer connection took over
+                    Refused::Unknown
+                })
         });
         match held {
             Ok((opened, beat)) => {

@@ -17,7 +17,7 @@ use umbel_storage::{
     store::{StateOptions, StateStore},
 };
 
-use super::{error::StartError, disk_space};
+use super::{disk_space, error::StartError};
 use crate::{
     config::Config,
     datadir::{self, DataDir},

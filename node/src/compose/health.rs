@@ -25,7 +25,7 @@ use umbel_storage::{
 };
 
 use super::{disk::Disk, process, readiness::Readiness};
-use crate::{warnings, clock::SystemClock, config::Http};
+use crate::{clock::SystemClock, config::Http, warnings};
 
 /// Maximum time that readiness waits for the subscriptions of other nodes.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(10);

@@ -32,7 +32,7 @@ use umbel_core::{
 use umbel_storage::Boot;
 
 use super::error::StartError;
-use crate::{warnings, config::Config, membership};
+use crate::{config::Config, membership, warnings};
 
 /// Bits of [`gossip::Identity::roles`]. Part of the wire format.
 const VOTER: u8 = 1;

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod disk;
+mod disk_space;
 mod drain;
 mod edges;
 mod endpoints;
@@ -14,7 +15,6 @@ mod open_files;
 mod process;
 mod raft_runtime;
 mod readiness;
-mod disk_space;
 mod sampler;
 mod settings;
 mod sys_topics;
@@ -53,7 +53,7 @@ use self::{
     link::Link,
     raft_runtime::RaftRuntime,
 };
-use crate::{warnings, clock::SystemClock, config::Config, datadir, membership, renewal};
+use crate::{clock::SystemClock, config::Config, datadir, membership, renewal, warnings};
 
 pub(crate) use self::{
     disk::OfflineStore,

@@ -6,7 +6,6 @@
 
 mod addresses;
 mod cameras;
-mod tls;
 mod cluster;
 mod events;
 mod f2_certificates;
@@ -25,6 +24,7 @@ mod resolved;
 mod schema;
 mod show;
 mod suggest;
+mod tls;
 mod units;
 
 use std::path::PathBuf;
@@ -33,7 +33,6 @@ use thiserror::Error;
 
 pub use self::{
     cameras::CameraPort,
-    tls::{CertificateFiles, Tls},
     cluster::{Cluster, Link},
     events::DeviceEvents,
     f2_certificates::F2CertificatesConfig,
@@ -47,6 +46,7 @@ pub use self::{
         Shadows, Storage,
     },
     show::show,
+    tls::{CertificateFiles, Tls},
 };
 
 /// An invalid configuration. Nothing has been started.

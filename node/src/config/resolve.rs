@@ -11,14 +11,13 @@ use umbel_core::{
 use umbel_services::identity::StaticUser;
 
 use super::{
-    ConfigError, addresses,
-    tls::{self, Tls},
-    cluster, mqtt, oidc, policies, provisioning,
+    ConfigError, addresses, cluster, mqtt, oidc, policies, provisioning,
     raw::{self, Identity, ListenerKind, Raw},
     resolved::{
         Actors, Api, Audit, Aws, Config, Configurations, Devices, Http, Listener, Log, Node,
         Shadows, Storage,
     },
+    tls::{self, Tls},
     units::{Size, Span},
 };
 

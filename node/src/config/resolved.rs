@@ -12,10 +12,10 @@ use umbel_core::{
 use umbel_services::{identity::StaticUser, provisioning::HookSettings, users::OidcSettings};
 
 use super::{
-    tls::{CertificateFiles, Tls},
     cluster::Cluster,
     mqtt::Mqtt,
     raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole},
+    tls::{CertificateFiles, Tls},
 };
 
 /// Everything the node needs to start.

@@ -106,7 +106,11 @@ impl EnrolmentContext {
             return Err(refused(Kind::TooManyRequests, why).retry_after(wait));
         }
         self.account = Some(account);
-        let judged = self.context.services.issuer.verify_bootstrap_chain(&self.chain);
+        let judged = self
+            .context
+            .services
+            .issuer
+            .verify_bootstrap_chain(&self.chain);
         judged.map_err(|why| refused(Kind::Unauthorized, why))?;
         Ok(EnrolmentCredential::Bootstrap(leaf))
     }

@@ -147,7 +147,11 @@ pub(crate) async fn attempt(
         .transpose();
     let is_first_connect = judged == Ok(Some(EnrolmentMethod::FirstConnect));
     let mut refusals = Vec::from_iter(check_template_usable(&template, &name, is_first_connect));
-    refusals.extend(judged.err().map(|why| ProvisioningRejection::new("AccessDenied", why)));
+    refusals.extend(
+        judged
+            .err()
+            .map(|why| ProvisioningRejection::new("AccessDenied", why)),
+    );
     let (certificate, parameters) = if let Some(leaf) = chain.first().filter(|_| is_first_connect) {
         (certificate_id(leaf), template_parameters(leaf))
     } else {
@@ -162,7 +166,10 @@ pub(crate) async fn attempt(
             Some(device)
         },
         Err(why) => {
-            refusals.push(ProvisioningRejection::new("InvalidParameters", why.to_string()));
+            refusals.push(ProvisioningRejection::new(
+                "InvalidParameters",
+                why.to_string(),
+            ));
             None
         },
     };
@@ -213,7 +220,10 @@ fn chain(pem: &str) -> Result<Vec<CertificateDer<'static>>, Problem> {
 }
 
 /// Returns a rejection if the template's hook is not configured on this node.
-fn check_hook_configured(signers: &CertificateIssuer, template: &Template) -> Option<ProvisioningRejection> {
+fn check_hook_configured(
+    signers: &CertificateIssuer,
+    template: &Template,
+) -> Option<ProvisioningRejection> {
     let hook = template.hook.as_deref()?;
     let why = format!("`[provisioning] hooks` in this node's configuration does not list `{hook}`");
     (!signers.has_hook(hook)).then(|| ProvisioningRejection::new("InvocationError", why))
@@ -252,7 +262,10 @@ async fn preview_device(
         },
         Err(why) => {
             let declined = EnrolmentError::from(why);
-            (None, Some(ProvisioningRejection::new(declined.code(), declined.why)))
+            (
+                None,
+                Some(ProvisioningRejection::new(declined.code(), declined.why)),
+            )
         },
     };
     let outlook = TemplateTestDevice {

@@ -1,8 +1,8 @@
 //! Tests of the AWS data plane, with requests as boto3 sends them.
 
 mod connections;
-mod rejections;
 mod messages;
+mod rejections;
 mod shadows;
 
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Tests of authentication and authorization.
 
 mod console;
-mod heartbeats;
 mod fixture;
+mod heartbeats;
 
 use std::{
     net::Ipv4Addr,

@@ -25,7 +25,7 @@ use umbel_core::{message::Qos, time::Timestamp};
 
 pub(crate) use self::remainder::{RemainingRows, Undelivered};
 use self::sequence::continue_sequence;
-use super::delivery::{Delivery, BackupLocation, PACKET_ID_COUNT, QueueLimits, cost, packet_id};
+use super::delivery::{BackupLocation, Delivery, PACKET_ID_COUNT, QueueLimits, cost, packet_id};
 
 /// The result of offering a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use umbel_core::{message::Qos, share};
 
 use super::{Outbound, Stage};
-use crate::broker::delivery::{Delivery, BackupLocation};
+use crate::broker::delivery::{BackupLocation, Delivery};
 
 #[derive(Debug, Default)]
 pub(crate) struct Undelivered {

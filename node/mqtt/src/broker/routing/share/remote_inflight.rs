@@ -15,7 +15,7 @@ use umbel_core::{cluster::Release, ids::NodeId, message::Qos};
 use umbel_storage::{Boot, Reachability};
 
 use crate::broker::{
-    delivery::{Delivery, BackupLocation, Share, cost},
+    delivery::{BackupLocation, Delivery, Share, cost},
     peers::{
         PeerRequest, PeerResponse,
         routes::{self as words, MessageId},
