@@ -353,7 +353,7 @@ impl Group {
     }
 
     /// Stops the group. In-flight proposals resolve to
-    /// [`Refusal::Unknown`](umbel_storage::Refusal::Unknown).
+    /// `ProposeError::Unknown`.
     pub(crate) async fn shutdown(&self) {
         self.common.stopping.store(true, Ordering::Release);
         if let Err(error) = self.raft.shutdown().await {

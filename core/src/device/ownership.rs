@@ -6,7 +6,7 @@
 //!
 //! | New client ↓, ID held by → | Own certificate | Fleet certificate | Account | Unauthenticated | No session |
 //! | --- | --- | --- | --- | --- | --- |
-//! | [`ClientIdProof::Renewal`] | yes | yes | yes, reset | yes | yes |
+//! | [`ClientIdProof::Own`] | yes | yes | yes, reset | yes | yes |
 //! | [`ClientIdProof::Account`] | no | no | same account | apps only, reset | unless a device has the ID |
 //! | [`ClientIdProof::Fleet`] | no | same fleet | no | yes | unless an app used it recently |
 //! | [`ClientIdProof::Claim`] | no | no | no | yes | unless an app used it recently |

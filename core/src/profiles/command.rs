@@ -53,7 +53,7 @@ pub struct CommandRule {
 pub struct Published {
     pub topic: String,
     pub payload: String,
-    /// The [key](super::Answer::keys) of the expected response, if any.
+    /// The key of the expected `CommandResponse`, if any.
     pub answer: Option<String>,
 }
 

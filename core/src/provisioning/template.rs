@@ -40,7 +40,7 @@ pub struct Template {
 pub struct Labels {
     pub thing: Arc<str>,
     pub certificate: Arc<str>,
-    /// The policies, in the order of [`Described::policies`](super::Described::policies).
+    /// The policies, in the order of `ResolvedTemplate::policies`.
     pub policies: Vec<Arc<str>>,
 }
 

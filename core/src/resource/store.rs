@@ -61,7 +61,7 @@ pub struct Catalog {
     pub(crate) resources: usize,
     /// Counted, because every change of a device asks whether there are any.
     pub(crate) groups_with_policies: usize,
-    /// The policies and templates for which [`super::may_attach`] holds.
+    /// The policies and templates for which `catalog::may_attach` holds.
     pub(crate) attaching: usize,
     pub(crate) bytes: usize,
 }

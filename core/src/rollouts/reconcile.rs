@@ -110,7 +110,7 @@ impl Batch<'_> {
         rollout.is_continuous() || (is_new && rollout.status.state.is_live())
     }
 
-    /// Reconciles a bounded amount of due work. [`super::Tracker::idle_for`] reports whether more
+    /// Reconciles a bounded amount of due work. `Tracker::idle_for` reports whether more
     /// remains.
     pub fn reconcile_due(&mut self) -> Result<(), RowReadError> {
         while self

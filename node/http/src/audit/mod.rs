@@ -2,8 +2,8 @@
 //!
 //! The layer runs after authentication and before authorization, so it also sees denials. A handler
 //! describes its change with a [`Change`] in the response's extensions. [`action`] derives the
-//! action from the route, and [`journal`] stores the entry. The core crate defines the rules for
-//! entries.
+//! action from the route, and the audit service stores the entry. The core crate defines the rules
+//! for entries.
 
 mod action;
 mod change;

@@ -1,5 +1,5 @@
 //! Group policies. A device with a certificate has the policies of its groups and those [of the
-//! certificate](super::attached).
+//! certificate](super::attached_policies).
 //!
 //! Memberships are stored in the device record, usually on another node, which is read only if some
 //! group has a policy. They are cached for reauthorizing connections after a catalog change. A

@@ -11,7 +11,7 @@
 //!   are always checked.
 //! * The device is deleted while admission is `listed`: its session is removed with its record, and
 //!   requests are rejected.
-//! * A policy is [attached] or detached: nodes notify each other and reauthorize the certificate's
+//! * A policy is attached or detached: nodes notify each other and reauthorize the certificate's
 //!   connections.
 //! * A policy changes in the catalog: connections continue under the new policy, or close if it
 //!   forbids them.

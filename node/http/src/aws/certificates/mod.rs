@@ -1,6 +1,6 @@
 //! AWS operations on certificates that Umbel issues or registers.
 //!
-//! A certificate issued through this API names no device: [`principals`](self::principals) attaches
+//! A certificate issued through this API names no device: [`principals`] attaches
 //! it to one. A certificate that names a device belongs to that device.
 
 pub(super) mod ca_registration;

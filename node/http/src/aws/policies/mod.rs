@@ -1,4 +1,4 @@
-//! Policies: those of the catalog. Their [versions](self::versions) and the certificates that
+//! Policies: those of the catalog. Their [versions] and the certificates that
 //! [have them](self::targets) are beside this.
 
 pub(super) mod targets;

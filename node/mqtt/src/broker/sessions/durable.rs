@@ -62,7 +62,7 @@ impl Sessions {
         start(Box::pin(async move { Outcome::from(receipt.await) }))
     }
 
-    /// See [`Queues::complete_batch`](crate::broker::batch::Queues::complete_batch).
+    /// See [`Queues::settle`](crate::broker::batch::Queues::settle).
     pub(super) fn settle(&self, rows: Vec<Row>, outcome: Result<(), ProposeError>) {
         if outcome.is_err() {
             metrics::dropped(DropReason::NotStored, rows.len());

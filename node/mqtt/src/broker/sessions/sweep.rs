@@ -1,5 +1,5 @@
 //! Background removal of expired queued and retained messages. Also starts the redistribution of
-//! shared messages of members that are [away].
+//! shared messages of members that are offline.
 //!
 //! Each owner sweeps its shards with a budget per pass, so that it delays neither the disk nor
 //! publishers.
