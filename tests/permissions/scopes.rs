@@ -160,6 +160,7 @@ fn both_apis_need_the_delete_permission_for_jobs_and_commands() {
     let (writer, empty) = (fleet.token("writer", "writer", None), json!({}));
     for (api, aws) in [("rollouts/x", "/jobs/x"), ("commands/x", "/commands/x")] {
         assert_eq!(fleet.request_as(&writer, "DELETE", api, &empty).status, 403);
-        assert_eq!(fleet.aws(&writer, ("DELETE", aws), &[], &empty).status, 403);
+        // The AWS control plane reports a missing permission as `UnauthorizedException`.
+        assert_eq!(fleet.aws(&writer, ("DELETE", aws), &[], &empty).status, 401);
     }
 }
