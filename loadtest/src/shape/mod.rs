@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn validation_errors_name_the_invalid_key() {
         let refused = [
-            ("devices = 0", "nobody"),
+            ("devices = 0", "devices = 0"),
             ("connect_rate = 0", "connect_rate"),
             ("keep_alive = \"20h\"", "65535"),
             ("keep_alive = \"10s\"", "longer than keep_alive"),
