@@ -202,7 +202,11 @@ impl ClusterObservation {
         if self.owner(ShardId::META).map(|(owner, _)| owner) == Some(id) {
             return Some("leader".to_owned());
         }
-        let part = match (row.replicas.contains(&id), row.learners.contains(&id)) {
+        // The map has the plan. A planned voter does not count for quorum until the group has promoted it.
+        let (voters, learners) = self
+            .members(ShardId::META)
+            .unwrap_or_else(|| (row.replicas.clone(), row.learners.clone()));
+        let part = match (voters.contains(&id), learners.contains(&id)) {
             (true, _) => "voter",
             (false, true) => "learner",
             (false, false) => return None,

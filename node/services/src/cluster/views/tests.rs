@@ -142,6 +142,15 @@ fn a_healthy_cluster_looks_healthy() {
 }
 
 #[test]
+fn a_planned_meta_voter_is_a_learner_until_it_is_promoted() {
+    let mut scene = Fixture::healthy();
+    scene.copy(1, ShardId::META.0).members = Some((vec![NodeId(1), NodeId(2)], vec![NodeId(3)]));
+    let nodes = scene.world().nodes();
+    assert_eq!(nodes[1].meta.as_deref(), Some("voter"));
+    assert_eq!(nodes[2].meta.as_deref(), Some("learner"));
+}
+
+#[test]
 fn a_node_that_is_gone_is_down_and_its_shards_are_degraded() {
     let scene = Fixture::healthy().without(3, Reachability::Gone);
     let world = scene.world();
