@@ -31,6 +31,9 @@ use crate::{
 /// Identity providers add query parameters of their own.
 const OIDC_CALLBACK: &str = "/api/v1/login/oidc/callback";
 
+/// The unit tests only read route policies. Leaving out handlers and schemas avoids compiling them a second time.
+const HAS_HANDLERS: bool = !cfg!(test);
+
 /// Named OpenAPI schemas.
 pub(super) type Schemas = Vec<(String, RefOr<Schema>)>;
 
@@ -78,11 +81,13 @@ impl Route {
         policy: RoutePolicy,
     ) -> Self {
         let mut route = Self::undocumented(method(&D::methods()), &D::path(), handler, policy);
-        route.description = Some(Description {
-            operation: D::operation,
-            tags: D::tags,
-            schemas: D::schemas,
-        });
+        if HAS_HANDLERS {
+            route.description = Some(Description {
+                operation: D::operation,
+                tags: D::tags,
+                schemas: D::schemas,
+            });
+        }
         route
     }
 
@@ -99,7 +104,11 @@ impl Route {
             policy,
             description: None,
             kind: None,
-            call: Box::new(move |request, context| handler.clone().call(request, context)),
+            call: if HAS_HANDLERS {
+                Box::new(move |request, context| handler.clone().call(request, context))
+            } else {
+                Box::new(|_, _| unreachable!("tests that call a route belong in `tests/http`"))
+            },
             query_names: OnceLock::new(),
         }
     }
