@@ -48,7 +48,7 @@ pub enum Command {
     Ctl(CtlArgs),
     /// Create or join a cluster, before the node's first start.
     Cluster(ClusterArgs),
-    /// Back up a running cluster to one file.
+    /// Back up a running cluster to one file, or verify a backup.
     Backup(BackupArgs),
     /// Restore a backup as a new single-node cluster. Other nodes can then join it.
     Restore(RestoreArgs),
@@ -160,9 +160,13 @@ pub struct BackupArgs {
     #[command(flatten)]
     pub connection: Connection,
     /// Output file. It must not exist yet.
-    #[arg(long, value_name = "FILE")]
-    pub out: PathBuf,
-    /// Also back up the key that decrypts the CA keys, encrypted with the passphrase in the first line of this file.
+    #[arg(long, value_name = "FILE", required_unless_present = "verify")]
+    pub out: Option<PathBuf>,
+    /// Check that this backup is complete and readable, instead of creating one. Needs no running node.
+    #[arg(long, value_name = "FILE", conflicts_with = "out")]
+    pub verify: Option<PathBuf>,
+    /// Also back up the key that decrypts the CA keys, encrypted with the passphrase in the first line of this file. With
+    /// --verify, check the passphrase.
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }
@@ -179,6 +183,10 @@ pub struct RestoreArgs {
     /// Increase shadow versions when restoring a backup from release 0.1. This always happens for backups from later releases.
     #[arg(long)]
     pub raise_versions: bool,
+    /// Keep unfinished rollouts, jobs and commands from devices until you run `umbel ctl delete setting hold`. Recommended,
+    /// because devices may have completed them after the backup.
+    #[arg(long)]
+    pub hold: bool,
     /// File whose first line is the backup's passphrase. The passphrase unlocks the CA keys.
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,

@@ -74,7 +74,7 @@ async fn run(cli: Cli) -> ExitCode {
         Command::Dev(args) => return Box::pin(dev_node(args)).await,
         Command::Node(args) => return Box::pin(node(args)).await,
         Command::Cluster(args) => return Box::pin(cluster_command(args.command)).await,
-        Command::Backup(args) => backup::save(&args).await.and_then(print_line),
+        Command::Backup(args) => backup::run(&args).await.and_then(print_line),
         Command::Restore(args) => return Box::pin(restore(&args)).await,
         Command::Config(args) => return config_command(&args.command).await,
         Command::Completion { shell } => print_line(help::completion(shell, Cli::documented())),

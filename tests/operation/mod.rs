@@ -8,6 +8,7 @@
 
 mod alerts;
 mod api;
+mod backup;
 mod catalog;
 mod config;
 mod configurations;

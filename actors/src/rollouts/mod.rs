@@ -21,7 +21,10 @@ use umbel_core::rollouts::Rollouts;
 
 use crate::fleet::LocalFleet;
 
-pub use self::rpc::{ExecutionPage, ExecutionScope, Listing, SiteListing};
+pub use self::{
+    rows::decode_command,
+    rpc::{ExecutionPage, ExecutionScope, Listing, SiteListing},
+};
 
 impl LocalFleet {
     /// Replaces the rollouts. The configurations that they reference must be adopted first.

@@ -82,6 +82,12 @@ fn push_matching(
     found: impl IntoIterator<Item = Execution>,
     page: &mut ExecutionPage,
 ) -> Result<(), Refused> {
+    let hold = shard
+        .common
+        .rollouts
+        .borrow()
+        .as_ref()
+        .and_then(|all| all.hold());
     for mut execution in found {
         let command = execution.invocation().map(|one| &one.command.name);
         if (listing.statuses.is_empty() || listing.statuses.contains(&execution.status))
@@ -90,6 +96,9 @@ fn push_matching(
                 shard.matches(among, &execution.key.device)
             })?
         {
+            if let Some(hold) = hold {
+                hold.explain_wait(&mut execution);
+            }
             if execution.awaits_device()
                 && let Some(record) = shard.record(&execution.key.device)?
             {

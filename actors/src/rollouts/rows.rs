@@ -76,6 +76,12 @@ pub(crate) fn writes(changes: &Changes) -> Result<Vec<Write>, Refused> {
     executions.chain(purged).chain(progress).collect()
 }
 
+/// Decodes a row if it is a command to one device. For programs that read rows without running a shard.
+pub fn decode_command(key: &[u8], value: &[u8]) -> Result<Option<Execution>, codec::CodecError> {
+    let is_command = key.starts_with(COMMANDS.as_bytes());
+    is_command.then(|| codec::decode(FORMAT, value)).transpose()
+}
+
 fn decode<T: DeserializeOwned>(shard: &Shard, value: &[u8]) -> Result<T, Refused> {
     codec::decode(FORMAT, value).map_err(|why| shard.rows().unreadable(&why))
 }

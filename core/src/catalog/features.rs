@@ -4,7 +4,7 @@ use super::{Change, Verb};
 use crate::{
     cluster::Release,
     policy::PolicyOperation,
-    resource::{ChangeError, Kind},
+    resource::{ChangeError, HOLD_SETTING, Kind},
 };
 
 /// The kind, and a word that only the new part contains. Policies and templates may also be embedded in other kinds, as text.
@@ -37,6 +37,9 @@ impl Change {
             | Verb::Revise(PolicyOperation::Add { document: text, .. }) => text,
             Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => return None,
         };
+        if self.kind == Kind::Setting && self.name.as_str() == HOLD_SETTING {
+            return Some(HOLD_SETTING);
+        }
         let applies = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
         let mut all = SINCE_0_3.into_iter();
         let (_, word) = all.find(|(kind, word)| applies(*kind) && text.contains(word))?;
@@ -74,6 +77,16 @@ mod tests {
                 assert!(change.check_release(Release::V0_3).is_ok(), "{field}");
             }
         }
+    }
+
+    #[test]
+    fn a_hold_is_rejected_while_a_node_would_ignore_it() {
+        let hold = Change {
+            name: Name::parse(HOLD_SETTING).unwrap(),
+            ..change(Kind::Setting, Verb::Replace("{}".to_owned()))
+        };
+        assert!(hold.check_release(Release::V0_2).is_err());
+        assert!(hold.check_release(Release::V0_3).is_ok());
     }
 
     #[test]

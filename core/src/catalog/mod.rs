@@ -23,7 +23,7 @@ mod status;
 mod tests;
 
 pub use crate::resource::{
-    BYTES_MAX, Catalog, ChangeError, EVENTS_SETTING, EventType, InvalidField, Kind,
+    BYTES_MAX, Catalog, ChangeError, EVENTS_SETTING, EventType, HOLD_SETTING, InvalidField, Kind,
     REDACTED_SECRET, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX, document,
 };
 pub use cascade::cascading_deletes;

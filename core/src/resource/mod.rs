@@ -15,7 +15,7 @@ mod store;
 pub use kind::Kind;
 pub use rejected::ChangeError;
 pub use secret::{REDACTED_SECRET, is_plaintext};
-pub use setting::{EVENTS_SETTING, EventType};
+pub use setting::{EVENTS_SETTING, EventType, HOLD_SETTING};
 pub use spec::InvalidField;
 pub use store::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX};
 

@@ -1,5 +1,5 @@
-//! Cluster-wide runtime settings. The only one, `events`, selects the optional AWS events to
-//! publish.
+//! Cluster-wide runtime settings: `events` selects the optional AWS events to publish, and `hold`
+//! holds back older rollouts and commands.
 
 use super::{
     kind::Kind,
@@ -10,6 +10,8 @@ use crate::ids::Name;
 
 /// The name of the setting with a flag for each [`EventType`].
 pub const EVENTS_SETTING: &str = "events";
+/// The name of the setting that holds back rollouts and commands. It has no fields.
+pub const HOLD_SETTING: &str = "hold";
 
 /// A family of events below `$aws/events` that is published only on request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,10 +72,13 @@ impl Catalog {
 }
 
 pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), InvalidField> {
+    if name.as_str() == HOLD_SETTING {
+        return spec.deny_unknown_fields(&[]);
+    }
     let words = EventType::ALL.map(EventType::as_str);
     spec.deny_unknown_fields(&words)?;
     if name.as_str() != EVENTS_SETTING {
-        let detail = format!("the only setting is `{EVENTS_SETTING}`");
+        let detail = format!("the settings are `{EVENTS_SETTING}` and `{HOLD_SETTING}`");
         return Err(InvalidField::new("/name", detail));
     }
     words.iter().try_for_each(|word| spec.flag(word).map(drop))

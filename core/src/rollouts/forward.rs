@@ -85,7 +85,7 @@ impl Batch<'_> {
     pub(super) fn fetch_for_site(&mut self, device: &ClientId, site: &str) -> Vec<Execution> {
         let open = self.tracker.open_of(device);
         let mut open: Vec<_> = open
-            .filter(|one| one.site() == Some(site))
+            .filter(|one| one.site() == Some(site) && !self.tracker.is_held(one))
             .cloned()
             .collect();
         open.sort_by_key(|one| one.queued_at);

@@ -16,6 +16,7 @@ mod execution_record;
 mod execution_status;
 mod forward;
 mod goal;
+mod hold;
 mod job_documents;
 pub mod jobs;
 mod obsolete;
@@ -53,6 +54,7 @@ pub use canaries::Canaries;
 pub use definition::{
     AbortRule, Action, Definition, Failure, Gate, OfflineLimit, Retries, Size, Stage, Targets,
 };
+pub use hold::Hold;
 pub use outcome::Outcome;
 pub use plan::{Observed, Step, distribute_releases, next_step};
 pub use rate::{Growth, Rate, ReleaseLimiter};
@@ -74,13 +76,16 @@ pub struct Rollout {
     pub status: Status,
     /// The target query, with groups and sites expanded.
     pub selector: Option<Query>,
+    /// The rollout is older than a [`Hold`].
+    pub is_held: bool,
 }
 
-/// The revision stands for the definition and the status. The selector also depends on groups and sites.
+/// The revision stands for the definition and the status. The other fields also depend on other resources.
 impl PartialEq for Rollout {
     fn eq(&self, other: &Self) -> bool {
         (self.id(), self.revision) == (other.id(), other.revision)
             && self.selector == other.selector
+            && self.is_held == other.is_held
     }
 }
 
@@ -115,6 +120,7 @@ pub struct Rollouts {
     source: Catalog,
     by_id: SharedMap<u64, Arc<Rollout>>,
     ids: SharedMap<Name, u64>,
+    hold: Option<Hold>,
     publishes_jobs: bool,
     publishes_executions: bool,
 }
@@ -127,6 +133,7 @@ impl Rollouts {
         let mut next = Self {
             revision: revision.max(self.revision),
             source: catalog.clone(),
+            hold: Hold::of(catalog),
             publishes_jobs: catalog.publishes(EventType::Job),
             publishes_executions: catalog.publishes(EventType::JobExecution),
             ..self.clone()
@@ -139,6 +146,9 @@ impl Rollouts {
                     && known.selector != known.definition.targets.selector(catalog)
             });
             changed.extend(retargeted.map(|known| known.name.clone()));
+        }
+        if next.hold != self.hold {
+            changed.extend(self.iter().map(|known| known.name.clone()));
         }
         for name in &changed {
             let rollout = catalog.rollout(name);
@@ -156,6 +166,10 @@ impl Rollouts {
     /// Returns the revision up to which all catalog changes are included.
     pub const fn revision(&self) -> u64 {
         self.revision
+    }
+
+    pub const fn hold(&self) -> Option<Hold> {
+        self.hold
     }
 
     /// Whether AWS's events of jobs are published.

@@ -80,6 +80,9 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     if rollout.status.state == State::Paused {
         return Step::Idle;
     }
+    if rollout.is_held {
+        return Step::Wait(super::hold::AWAITED.to_owned());
+    }
     if waiting == 0 {
         return Step::Wait(match counts.open() {
             0 => "more devices to match the targets".to_owned(),

@@ -23,6 +23,7 @@ impl Batch<'_> {
     /// Builds the backlog of each changed rollout, and purges deleted and expired rollouts.
     pub(super) fn sync_rollouts(&mut self) -> ReadResult {
         let (rollouts, now) = (self.context.rollouts, self.context.now);
+        self.tracker.set_hold(rollouts.hold(), now);
         let mut changed = rollouts.changed_since(&self.tracker.followed);
         if !changed.is_empty() {
             self.tracker.followed = rollouts.clone();
@@ -327,13 +328,17 @@ impl Batch<'_> {
         } else if record.is_none() && !execution.is_sent_once() {
             return self.skip_deleted(execution);
         }
-        if let (Task::Change, Some(record)) = (&execution.task, &record) {
+        let is_held = self.tracker.is_held(execution);
+        // A change that is already stored needs no delivery, and its device can still confirm it.
+        if let (Task::Change, Some(record)) = (&execution.task, &record)
+            && !(is_held && execution.status == Status::Queued)
+        {
             self.drive_change(execution, record)?;
         }
         if execution.deadline.is_some_and(|deadline| deadline <= now) {
             return self.time_out(execution);
         }
-        if self.tracker.reminders.get(&key).is_some_and(|at| *at > now) {
+        if is_held || self.tracker.reminders.get(&key).is_some_and(|at| *at > now) {
             return Ok(());
         }
         let is_reminded = self.tracker.reminders.remove(&key).is_some();

@@ -80,6 +80,9 @@ impl Batch<'_> {
                 Some(job) => {
                     let execution = self.job(device, namespace.as_ref(), &job, number)?;
                     check_open(&execution, Code::TerminalStateReached)?;
+                    if self.tracker.is_held(&execution) {
+                        return Err(not_found());
+                    }
                     Some(execution)
                 },
             },

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Rollout, action_spec,
+    Hold, Rollout, action_spec,
     definition::{Action, Definition, Targets},
     pacing_spec,
     status::{RolloutControl, RolloutOperation, State, Status},
@@ -36,12 +36,13 @@ impl Catalog {
     /// Parses a stored or proposed rollout resource.
     pub fn rollout_of(&self, name: &Name, resource: &Resource) -> Option<Rollout> {
         let mut said = resource.fields();
-        let status = serde_json::from_str(&said.remove(STATUS_FIELD)?.to_text()).ok()?;
+        let status: Status = serde_json::from_str(&said.remove(STATUS_FIELD)?.to_text()).ok()?;
         let definition = read(self, &Spec::new(&said)).ok()?;
         Some(Rollout {
             name: name.clone(),
             revision: resource.revision,
             selector: definition.targets.selector(self),
+            is_held: Hold::of(self).is_some_and(|hold| hold.covers_rollout(status.id)),
             definition,
             status,
         })

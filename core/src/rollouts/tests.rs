@@ -1,6 +1,7 @@
 //! Execution tests with one device `d` in an in-memory shard.
 
 mod deleted;
+mod holds;
 mod profiles;
 mod sites;
 mod withdrawals;

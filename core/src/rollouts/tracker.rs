@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    Rollout, Rollouts,
+    Hold, Rollout, Rollouts,
     execution_record::{Execution, Key, Task},
     execution_status::{Counts, Status},
 };
@@ -78,6 +78,7 @@ pub struct Tracker {
     pub(super) applying: BTreeMap<Key, Status>,
     /// The total size of the open direct commands.
     pub(super) command_bytes: usize,
+    hold: Option<Hold>,
 }
 
 impl Tracker {
@@ -100,6 +101,20 @@ impl Tracker {
                 self.schedule_notification(&execution.key, now + REPEAT_DELAY);
             }
         }
+    }
+
+    /// Adopts the current hold, and notifies the devices whose executions it no longer covers.
+    pub(super) fn set_hold(&mut self, hold: Option<Hold>, now: Timestamp) {
+        let ended = std::mem::replace(&mut self.hold, hold).filter(|ended| Some(*ended) != hold);
+        let Some(ended) = ended else { return };
+        let freed = self.open.values().filter(|one| ended.covers(one));
+        for key in freed.map(|one| one.key.clone()).collect::<Vec<_>>() {
+            self.schedule_notification(&key, now);
+        }
+    }
+
+    pub(super) fn is_held(&self, execution: &Execution) -> bool {
+        self.hold.is_some_and(|hold| hold.covers(execution))
     }
 
     /// Returns the minimum catalog revision required. An older catalog has rollouts that are older
@@ -171,7 +186,8 @@ impl Tracker {
 
     /// The open jobs of a device: those in progress first, then by age.
     pub(super) fn pending(&self, device: &ClientId, namespace: Option<&Name>) -> Vec<&Execution> {
-        let jobs = self.open_of(device).filter(|one| one.is_job_in(namespace));
+        let jobs = self.open_of(device);
+        let jobs = jobs.filter(|one| one.is_job_in(namespace) && !self.is_held(one));
         let mut jobs: Vec<_> = jobs.collect();
         jobs.sort_by_key(|one| (one.status != Status::InProgress, one.queued_at));
         jobs

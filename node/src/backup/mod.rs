@@ -12,9 +12,23 @@
 //! the grace period. Shadow versions and catalog revisions resume above any value that a client can
 //! have seen (`versions.rs`).
 
+mod archive;
 mod command;
 mod restore;
 mod save;
+mod unfinished;
+mod verify;
 pub(crate) mod versions;
 
-pub(crate) use self::{restore::restore, save::save};
+use anyhow::{Context as _, Result};
+
+pub(crate) use self::restore::restore;
+use crate::cli::BackupArgs;
+
+/// Runs `umbel backup` and returns a summary for the user.
+pub(crate) async fn run(args: &BackupArgs) -> Result<String> {
+    match &args.verify {
+        Some(file) => verify::verify(file, args.passphrase_file.as_deref()),
+        None => save::save(args, args.out.as_ref().context("--out is required")?).await,
+    }
+}

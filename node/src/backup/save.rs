@@ -3,30 +3,27 @@
 
 use std::{
     fs::{self, OpenOptions},
-    io::{BufReader, BufWriter, Write as _},
+    io::{BufWriter, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::Path,
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use http_body_util::BodyExt as _;
 use serde_json::json;
 use umbel_ctl::{commands::client::Client, progress::Progress};
-use umbel_services::backup::{
-    format::{End, FormatError, Frame, Reader},
-    read_passphrase,
-};
+use umbel_services::backup::{format::FormatError, read_passphrase};
 
+use super::archive::Archive;
 use crate::cli::BackupArgs;
 
 /// Writes the backup and returns a summary for the user.
-pub(crate) async fn save(args: &BackupArgs) -> Result<String> {
-    let out = &args.out;
+pub(super) async fn save(args: &BackupArgs, out: &Path) -> Result<String> {
     ensure!(!out.exists(), "{} exists already", out.display());
     let draft = out.with_extension("draft");
     let written = download(args, &draft).await;
     let checked = match (written, check(&draft)) {
-        (Ok(bytes), checked) => checked.map(|end| (bytes, end)),
+        (Ok(bytes), checked) => checked.map(|shards| (bytes, shards)),
         // The cluster's abort reason is more useful than the connection error.
         (Err(_), Err(told)) if matches!(told.downcast_ref(), Some(FormatError::Aborted(_))) => {
             Err(told)
@@ -34,9 +31,8 @@ pub(crate) async fn save(args: &BackupArgs) -> Result<String> {
         (Err(error), _) => Err(error),
     };
     match checked {
-        Ok((bytes, end)) => {
+        Ok((bytes, shards)) => {
             fs::rename(&draft, out).with_context(|| out.display().to_string())?;
-            let shards = end.shards;
             Ok(format!("{}: {shards} shards, {bytes} bytes", out.display()))
         },
         Err(error) => {
@@ -78,16 +74,9 @@ async fn download(args: &BackupArgs, draft: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// Reads the file as a restore would.
-fn check(draft: &Path) -> Result<End> {
-    let file = fs::File::open(draft).with_context(|| draft.display().to_string())?;
-    let mut reader = Reader::open(BufReader::new(file))?;
-    loop {
-        if let Frame::End(end) = reader.next()? {
-            if reader.is_at_end()? {
-                return Ok(end);
-            }
-            bail!("bytes follow the end");
-        }
-    }
+/// Checks the structure and checksums of the file, and returns its number of shards.
+fn check(draft: &Path) -> Result<u16> {
+    let mut archive = Archive::open(draft).with_context(|| draft.display().to_string())?;
+    while archive.next_shard(|_, _| Ok(()))?.is_some() {}
+    Ok(archive.manifest.shards)
 }

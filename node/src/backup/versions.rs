@@ -99,7 +99,7 @@ pub(crate) fn last_change(ledger: &Arc<dyn Ledger>) -> Result<Timestamp> {
     Ok(latest)
 }
 
-fn for_each_row(
+pub(super) fn for_each_row(
     ledger: &Arc<dyn Ledger>,
     shard: ShardId,
     table: Table,

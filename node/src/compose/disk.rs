@@ -6,9 +6,11 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use umbel_actors::tasks::{Next, Task, TaskHandle, TaskResult};
 use umbel_cluster::{
     Config as ClusterConfig, Identity, RecoveryReport, Shards, StartError as ShardsError,
-    begin_boot, find_map, force_sole_voter, link::Transport, meta::ClusterIdentity,
+    begin_boot, find_map, force_sole_voter,
+    link::Transport,
+    meta::{CatalogStore, ClusterIdentity, RowError, ShardGroups},
 };
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, time::Timestamp};
 use umbel_storage::{
     Boot, Ledger,
     log::{GroupLog, Log, LogOptions, OpenError},
@@ -268,6 +270,13 @@ impl OfflineStore {
 
     pub(crate) fn ledger(&self) -> Arc<dyn Ledger> {
         Arc::clone(&self.0.shards) as Arc<dyn Ledger>
+    }
+
+    /// Opens the catalog. Its changes get the time `now`.
+    pub(crate) fn catalog(&self, now: Timestamp) -> Result<CatalogStore, RowError> {
+        let groups = Arc::new(ShardGroups(Arc::clone(&self.0.shards)));
+        let fatal = Arc::new(|why: String| exit_fatally(&why));
+        CatalogStore::standalone(groups, Arc::new(move || now), fatal)
     }
 
     /// Flushes acknowledged writes and stops.

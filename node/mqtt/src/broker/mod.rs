@@ -77,6 +77,7 @@ pub use provisioning::{Provisioning, ProvisioningResponse, Requester};
 pub(crate) use reject::Rejection;
 pub(crate) use routing::Attempt;
 pub use routing::{RetainedPage, RetainedUnavailable};
+pub use rows::queued_message;
 pub(crate) use sessions::NewSubscription;
 pub use sessions::{PolicyResolver, Recovered};
 pub(crate) use ticket::{Outcome, Pending, Ticket};

@@ -168,6 +168,12 @@ pub(crate) fn encode_released() -> Vec<u8> {
     })
 }
 
+/// Returns the message in a row of [`Table::Queue`], or `None` if the row holds no readable message.
+pub fn queued_message(key: &[u8], value: &[u8]) -> Option<Arc<Message>> {
+    let (_, rest) = split(key)?;
+    Some(decode_queued(sequence(rest)?, value).ok()?.message)
+}
+
 pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, CodecError> {
     let (row, share) = match codec::split_format(bytes)? {
         (FORMAT_SHARED, body) => {

@@ -3,7 +3,8 @@
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-/// The setting `events`. It selects the optional AWS events that Umbel publishes under `$aws/events`.
+/// The setting `events` selects the optional AWS events that Umbel publishes under `$aws/events`. The setting `hold` has no
+/// fields: while it exists, devices get no rollout, job or command that is older than it.
 #[derive(Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 #[expect(clippy::struct_excessive_bools, reason = "describes what core checks")]
