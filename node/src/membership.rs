@@ -1,6 +1,11 @@
 //! The one-time offline commands `umbel cluster init` and `join`.
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{
+    net::{SocketAddr, UdpSocket},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use sd_notify::NotifyState;
@@ -11,7 +16,7 @@ use umbel_actors::{
 };
 use umbel_cluster::{
     Identity, link,
-    meta::{ClusterIdentity, JoinToken, join as join_with},
+    meta::{BootstrapConfig, ClusterIdentity, JoinToken, join as join_with},
     stored_identity,
 };
 use umbel_core::{
@@ -136,6 +141,16 @@ fn link_of(config: &Config) -> Result<&Link> {
     link.context("cluster.bind is not set: other nodes could not reach this one")
 }
 
+/// Returns the settings with which this node will look for its cluster, if it has a bootstrap secret
+/// and no data. Standalone data is never discarded or imported automatically.
+pub(crate) fn pending_bootstrap(config: &Config) -> Option<(&Link, &BootstrapConfig)> {
+    let link = config.cluster.link.as_ref()?;
+    let settings = link.bootstrap.as_ref()?;
+    let data = &config.node.data_dir;
+    let is_empty = !data.join("log").exists() && matches!(ClusterIdentity::load(data), Ok(None));
+    is_empty.then_some((link, settings))
+}
+
 /// Loads this node's cluster identity, if any, and checks it against the configuration.
 pub(crate) fn identity(config: &Config) -> Result<Option<ClusterIdentity>, String> {
     let data = &config.node.data_dir;
@@ -143,6 +158,11 @@ pub(crate) fn identity(config: &Config) -> Result<Option<ClusterIdentity>, Strin
         .map_err(|error| format!("{error}: {:?}", std::error::Error::source(&error)))?;
     match (found, &config.cluster.link) {
         (None, None) => Ok(None),
+        (None, Some(link)) if link.bootstrap.is_some() => Err(format!(
+            "{} holds the data of a standalone node: run `umbel cluster init` to make it the first node of a cluster, or \
+             delete the data to join one",
+            data.display()
+        )),
         (None, Some(_)) => Err(
             "cluster.bind is set and this node belongs to no cluster yet: `umbel cluster init` \
              creates one, `umbel cluster join` joins one"
@@ -190,11 +210,35 @@ pub(crate) async fn profile(config: &Config, link: &Link) -> Result<Profile> {
 /// addresses.
 async fn advertised(link: &Link) -> Result<SocketAddr> {
     let found = match advertised_name(link) {
+        Ok(address) if link.advertise.is_none() && address.ip().is_unspecified() => {
+            return address_toward_seeds(link).await;
+        },
         Ok(address) => return Ok(address),
         Err(name) => resolve(&name).await?,
     };
     let first = found.first().copied();
     first.context("cluster.advertise: the name has no address")
+}
+
+/// Returns the local address from which the kernel would reach a seed, so that all nodes can have
+/// the same configuration.
+async fn address_toward_seeds(link: &Link) -> Result<SocketAddr> {
+    for seed in &link.seeds {
+        let found = resolve(seed).await.unwrap_or_default();
+        // A machine's own name often resolves to a loopback address, which no peer can reach.
+        for peer in found.into_iter().filter(|peer| !peer.ip().is_loopback()) {
+            // Connecting a UDP socket selects a route and sends nothing.
+            let local = UdpSocket::bind((link.bind.ip(), 0))
+                .and_then(|socket| socket.connect(peer).and_then(|()| socket.local_addr()));
+            if let Ok(local) = local {
+                return Ok(SocketAddr::new(local.ip().to_canonical(), link.bind.port()));
+            }
+        }
+    }
+    bail!(
+        "cluster.advertise is not set, and no seed resolves to a routable address: {}",
+        link.seeds.join(", ")
+    )
 }
 
 /// Returns the advertised address, or `Err` with a `host:port` that must be resolved.
@@ -230,11 +274,8 @@ async fn resolve(name: &str) -> Result<Vec<SocketAddr>> {
 /// Waits until the advertised name resolves. After a power failure, the DNS server may start later
 /// than the nodes.
 pub(crate) async fn wait_until_resolved(link: &Link) {
-    let Err(name) = advertised_name(link) else {
-        return;
-    };
     let mut told_at: Option<Instant> = None;
-    while let Err(error) = resolve(&name).await {
+    while let Err(error) = advertised(link).await {
         if told_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             told_at = Some(Instant::now());
             let why = format!("{error:#}");
@@ -291,6 +332,7 @@ mod tests {
             advertise: advertise.map(str::to_owned),
             gossip_bind: bind,
             seeds: Vec::new(),
+            bootstrap: None,
         }
     }
 

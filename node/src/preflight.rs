@@ -91,7 +91,13 @@ pub(crate) async fn check_environment(
 ) -> Result<Vec<String>, PreflightError> {
     let config = &loaded.config;
     check_bindable(loaded)?;
-    if let Some(link) = &config.cluster.link {
+    // With a bootstrap secret, the names may resolve only after the nodes have started.
+    if let Some(link) = config
+        .cluster
+        .link
+        .as_ref()
+        .filter(|link| link.bootstrap.is_none())
+    {
         let profile = membership::profile(config, link).await;
         profile.map_err(|error| PreflightError::Member(format!("{error:#}")))?;
     }
@@ -99,6 +105,7 @@ pub(crate) async fn check_environment(
     match membership::identity(config) {
         Ok(Some(_)) => {},
         Ok(None) => check_data_identity(config)?,
+        Err(_) if membership::pending_bootstrap(config).is_some() => {},
         Err(why) if is_new(config) => {
             check_data_identity(config)?;
             to_do.push(why);

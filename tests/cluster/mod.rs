@@ -12,6 +12,7 @@
 
 mod alerts;
 mod audit;
+mod bootstrap;
 mod broker;
 mod campaign;
 mod catalog;

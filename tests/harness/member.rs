@@ -65,6 +65,19 @@ impl Member {
         self.process = Some(process);
     }
 
+    /// Starts the node without waiting for it, for a node that needs others to start.
+    pub fn spawn(&mut self) {
+        assert!(self.process.is_none(), "the node is already running");
+        self.process = Some(self.launcher.spawn().unwrap());
+    }
+
+    /// Waits until a [spawned](Self::spawn) node reports its ports.
+    pub fn wait_until_started(&mut self) {
+        let process = self.process.as_mut().unwrap();
+        assert!(process.wait_listening().unwrap(), "the node has exited");
+        self.at = process.ports().unwrap();
+    }
+
     /// Starts the node, tolerating an exit before it reports its ports.
     pub fn try_start(&mut self) {
         assert!(self.process.is_none(), "the node is already running");

@@ -3,34 +3,40 @@
 //! The joining node has no certificate. It knows only the SHA-256 of the cluster's CA certificate,
 //! from the join token, and uses it to authenticate the server before sending anything. A higher
 //! layer defines the payloads.
+//!
+//! A node with a bootstrap secret first learns that SHA-256 from a [`probe`].
 
-use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ring::digest::{SHA256, digest};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
+    SignatureScheme,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
     crypto::{CryptoProvider, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
     server::ParsedCertificate,
     version::TLS13,
 };
 use thiserror::Error as ThisError;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    net::TcpStream,
-    time::timeout,
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+    time::{sleep, timeout},
 };
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tracing::debug;
+use umbel_core::cluster::ClusterCa;
 
 use super::{
     BoxFuture,
+    tcp::HandshakeLimits,
     tls::{self, ALPN_JOIN, provider},
 };
 
@@ -40,6 +46,8 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Timeout for serving a join request, which may wait for a commit.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause after a failed accept, usually for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Handles join requests. The input is unauthenticated.
 pub type JoinCallback =
@@ -82,10 +90,69 @@ pub(super) async fn serve(
     }
 }
 
+/// Serves the join protocol on a node that has no link yet, with a self-signed certificate. Dropping
+/// the future closes the port.
+pub(crate) async fn listen(
+    bind: SocketAddr,
+    certificate: &ClusterCa,
+    joins: JoinCallback,
+) -> std::io::Result<Infallible> {
+    let chain = vec![certificate.certificate.clone().into()];
+    let key = PrivatePkcs8KeyDer::from(certificate.key.expose().to_vec());
+    let config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .and_then(|builder| {
+            builder
+                .with_no_client_auth()
+                .with_single_cert(chain, key.into())
+        })
+        .map_err(std::io::Error::other)?;
+    let acceptor = TlsAcceptor::from(Arc::new(tls::no_tickets(config, ALPN_JOIN)));
+    let listener = TcpListener::bind(bind).await?;
+    let (limits, mut connections) = (Arc::<HandshakeLimits>::default(), JoinSet::new());
+    loop {
+        let Ok((stream, address)) = listener.accept().await else {
+            sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        while connections.try_join_next().is_some() {}
+        let Some(permit) = limits.try_acquire(address.ip()) else {
+            debug!(%address, "too many connections to the cluster port");
+            continue;
+        };
+        let (handshake, joins) = (Box::pin(acceptor.accept(stream)), Arc::clone(&joins));
+        connections.spawn(async move {
+            if let Ok(Ok(stream)) = timeout(SERVE_TIMEOUT, handshake).await {
+                Box::pin(serve(&joins, stream, address)).await;
+            }
+            drop(permit);
+        });
+    }
+}
+
+/// Sends a request to a server that is not authenticated. The body must hold no secret, and the
+/// caller must authenticate the response.
+pub(crate) async fn probe(
+    address: &str,
+    body: Bytes,
+    within: Duration,
+) -> Result<Bytes, JoinError> {
+    request_within(address, None, body, within).await
+}
+
 /// Sends a join request to `host:port`, pinning the SHA-256 of the CA certificate (DER).
 pub async fn request(
     address: &str,
     ca_sha256: [u8; 32],
+    body: Bytes,
+    within: Duration,
+) -> Result<Bytes, JoinError> {
+    request_within(address, Some(ca_sha256), body, within).await
+}
+
+async fn request_within(
+    address: &str,
+    ca_sha256: Option<[u8; 32]>,
     body: Bytes,
     within: Duration,
 ) -> Result<Bytes, JoinError> {
@@ -98,7 +165,11 @@ pub async fn request(
     })
 }
 
-async fn send_request(address: &str, ca_sha256: [u8; 32], body: Bytes) -> Result<Bytes, JoinError> {
+async fn send_request(
+    address: &str,
+    ca_sha256: Option<[u8; 32]>,
+    body: Bytes,
+) -> Result<Bytes, JoinError> {
     let unreachable = |why: &dyn fmt::Display| JoinError::Unreachable {
         address: address.to_owned(),
         why: why.to_string(),
@@ -157,7 +228,7 @@ async fn write(into: &mut (impl AsyncWrite + Unpin), body: &[u8]) -> std::io::Re
     into.flush().await
 }
 
-fn pinned(ca_sha256: [u8; 32]) -> Result<ClientConfig, Error> {
+fn pinned(ca_sha256: Option<[u8; 32]>) -> Result<ClientConfig, Error> {
     let provider = provider();
     let verifier = PinnedCaVerifier {
         ca_sha256,
@@ -176,7 +247,8 @@ fn pinned(ca_sha256: [u8; 32]) -> Result<ClientConfig, Error> {
 /// Accepts only node certificates whose chain contains the pinned CA.
 #[derive(Debug)]
 struct PinnedCaVerifier {
-    ca_sha256: [u8; 32],
+    /// `None` accepts any certificate, for a [`probe`].
+    ca_sha256: Option<[u8; 32]>,
     provider: Arc<CryptoProvider>,
 }
 
@@ -189,9 +261,12 @@ impl ServerCertVerifier for PinnedCaVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let Some(ca_sha256) = self.ca_sha256 else {
+            return Ok(ServerCertVerified::assertion());
+        };
         let authority = intermediates
             .iter()
-            .find(|shown| digest(&SHA256, shown).as_ref() == self.ca_sha256)
+            .find(|shown| digest(&SHA256, shown).as_ref() == ca_sha256)
             .ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
         roots.add(authority.clone().into_owned())?;

@@ -175,7 +175,7 @@ fn join_server_config(
     Ok(no_tickets(config, ALPN_JOIN))
 }
 
-fn no_tickets(mut config: ServerConfig, protocol: &[u8]) -> ServerConfig {
+pub(super) fn no_tickets(mut config: ServerConfig, protocol: &[u8]) -> ServerConfig {
     config.alpn_protocols = vec![protocol.to_vec()];
     config.send_tls13_tickets = 0;
     config

@@ -184,9 +184,25 @@ impl Inner {
         {
             return Ok(turn.if_still_leader(refused));
         }
+        let mut replaced = None;
+        if let Command::AdmitNamed { name, .. } = &request.command
+            && let Some(node) = map.member_named(name)
+        {
+            if let Some(refused) = self.check_replacement(&map, &decision, node).await {
+                return Ok(turn.if_still_leader(refused));
+            }
+            replaced = Some((node, name));
+        }
         let writes: Result<Vec<_>, _> = decision.rows.iter().map(rows::write).collect();
         let writes = writes.map_err(failed)?;
         turn.propose(writes).await?;
+        if let Some((node, name)) = replaced {
+            tracing::warn!(
+                peer = node.0,
+                name,
+                "removed a node because an empty node joined with its name"
+            );
+        }
         self.refresh();
         Ok(MetaResponse::Decided(Ok(decision.outcome)))
     }

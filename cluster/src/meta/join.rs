@@ -27,7 +27,7 @@ use crate::wire;
 /// Token prefix, which secret scanners can match.
 const PREFIX: &str = "umbel-join";
 /// Timeout per seed. The seed may have to wait for an election.
-const SEED_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A token that admits one node. It is displayed once, at creation. `Debug` redacts it.
 #[derive(Clone, PartialEq, Eq)]
@@ -164,12 +164,7 @@ where
         let asked = ask(seed.clone(), token.authority, body.clone(), SEED_TIMEOUT).await;
         let granted = asked.and_then(|answer| verify_grant(token, &answer));
         match granted {
-            Ok(grant) => {
-                let identity = identity(grant, key);
-                identity.save(data)?;
-                super::identity::remove_pending_join_key(data)?;
-                return Ok(identity);
-            },
+            Ok(grant) => return Ok(save_identity(data, grant, key)?),
             // Link errors already include the address.
             Err(why) if why.starts_with(seed.as_str()) => refusals.push(why),
             Err(why) => refusals.push(format!("{seed}: {why}")),
@@ -189,8 +184,13 @@ fn verify_grant(token: &JoinToken, answer: &[u8]) -> Result<JoinGrant, String> {
     Ok(grant)
 }
 
-fn identity(grant: JoinGrant, key: Secret) -> ClusterIdentity {
-    ClusterIdentity {
+/// Saves the identity of an admitted node, and deletes its pending key.
+pub(super) fn save_identity(
+    data: &Path,
+    grant: JoinGrant,
+    key: Secret,
+) -> Result<ClusterIdentity, IdentityError> {
+    let identity = ClusterIdentity {
         cluster: grant.cluster,
         node: grant.node,
         shards: grant.shards,
@@ -201,7 +201,10 @@ fn identity(grant: JoinGrant, key: Secret) -> ClusterIdentity {
         spoken_key: grant.spoken_key,
         peers: grant.peers,
         founding: None,
-    }
+    };
+    identity.save(data)?;
+    super::identity::remove_pending_join_key(data)?;
+    Ok(identity)
 }
 
 /// Builds the grant for an admitted node. Returns `None` if the local map does not include the node

@@ -83,8 +83,18 @@ impl Inner {
             key: sha256(&request.public),
             profile: request.profile,
         };
+        self.admit_with(command, from, &request.public).await
+    }
+
+    /// Submits a command that admits a node, and returns the encoded grant for its public key.
+    pub(super) async fn admit_with(
+        self: &Arc<Self>,
+        command: Command,
+        from: SocketAddr,
+        public: &[u8],
+    ) -> Result<Bytes, String> {
         let outcome = match self.submit(command).await {
-            Ok(Outcome::Admitted(node)) => self.issue_grant(node, &request.public).await,
+            Ok(Outcome::Admitted(node)) => self.issue_grant(node, public).await,
             Ok(Outcome::Done) => Err("the cluster did not assign a node ID".to_owned()),
             Err(error) => Err(error.to_string()),
         };

@@ -8,6 +8,7 @@
 //!
 //! Raft groups are accessed through [`Groups`], and all decision rules are in `core`.
 
+mod bootstrap;
 mod catalog;
 mod certificates;
 mod command;
@@ -27,6 +28,7 @@ mod service;
 mod shard_groups;
 mod view;
 
+pub use bootstrap::{Bootstrap, BootstrapConfig, BootstrapError};
 pub use catalog::{CatalogError, CatalogStore, read_encryption_key, restore_encryption_key};
 pub use certificates::CertificateError;
 pub use freshness::{Freshness, Source};

@@ -7,6 +7,7 @@ use umbel_core::{
     ids::NodeId,
     placement::groups_needing_node,
 };
+use umbel_storage::nodes::Reachability;
 
 use super::{
     driver::{StabilityTracker, observe},
@@ -15,6 +16,25 @@ use super::{
 };
 
 impl Inner {
+    /// Rejects the replacement of a node that still runs, or whose removal is unsafe.
+    pub(super) async fn check_replacement(
+        self: &Arc<Self>,
+        map: &ClusterMap,
+        decision: &Decision,
+        node: NodeId,
+    ) -> Option<MetaResponse> {
+        let peers = self.transport.peers().borrow().clone();
+        let mut connected = peers
+            .iter()
+            .filter(|peer| peer.reach == Reachability::Connected);
+        if node == self.me || connected.any(|peer| peer.node == node) {
+            return Some(MetaResponse::Failed(format!(
+                "node {node} has the same name and is running: give the new node another host name or `cluster.node_name`"
+            )));
+        }
+        self.check_removal(map, decision, node).await
+    }
+
     /// Rejects the immediate removal of a node that a group needs for its quorum. A removed node
     /// exits and cannot vote, even for its own removal. Returns `None` if the removal is safe.
     ///

@@ -35,6 +35,8 @@ mod kind {
     pub(super) const REQUEST: u8 = 9;
     /// Encryption key for catalog secrets. Not part of the map. Since 0.2.0.
     pub(super) const ENCRYPTION_KEY: u8 = 10;
+    /// Since 0.3.0.
+    pub(super) const NAME: u8 = 11;
 }
 
 /// A failure to read or decode rows of the meta group.
@@ -74,6 +76,7 @@ pub(super) fn write(row: &Row) -> Result<Write, RowError> {
         Row::Token(hash, value) => put(kind::TOKEN, hash, value.as_ref()),
         Row::GossipKey(id, value) => put(kind::GOSSIP_KEY, &id.to_be_bytes(), value.as_ref()),
         Row::Request(place, value) => put(kind::REQUEST, &place.to_be_bytes(), value.as_ref()),
+        Row::Name(name, value) => put(kind::NAME, name.as_bytes(), value.as_ref()),
     }
 }
 
@@ -131,6 +134,10 @@ fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
         kind::REQUEST => {
             let place = u64::from_be_bytes(fixed(kind, name)?);
             Row::Request(place, Some(decode(kind, value)?))
+        },
+        kind::NAME => {
+            let name = str::from_utf8(name).map_err(|_not_text| RowError::Name(kind))?;
+            Row::Name(name.to_owned(), Some(decode(kind, value)?))
         },
         other => return Err(RowError::Kind(other)),
     })

@@ -123,6 +123,19 @@ pub enum Command {
     /// Deletes gossip keys that are no longer used for encryption. Sent by the driver since release
     /// 0.2.0.
     ForgetGossipKeys,
+    /// Admits a node that proved the bootstrap secret, and removes the member with its name. Since
+    /// release 0.3.0.
+    AdmitNamed {
+        name: String,
+        /// SHA-256 of the node's public key.
+        key: [u8; 32],
+        profile: Profile,
+    },
+    /// Records the name of a member. Since release 0.3.0.
+    SetName {
+        node: NodeId,
+        name: String,
+    },
 }
 
 /// The result of a command.

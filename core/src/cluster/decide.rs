@@ -7,6 +7,7 @@ use super::{
     command::{ClusterCommandError, Command, Decision, Outcome, Request},
     gossip_keys, join,
     map::{ClusterMap, CompletedRequest, Counters, Row},
+    names,
     node::{Addresses, Node, NodeState, Roles, check_text},
     shards,
 };
@@ -71,6 +72,9 @@ fn decide_with_counters(
             key,
             profile,
         } => join::admit(map, (*token, *key), profile, now, counters)?,
+        Command::AdmitNamed { name, key, profile } => {
+            names::admit(map, (name, *key), profile, now, counters)?
+        },
         Command::CreateToken { hash, lives } => {
             let rows = join::create_token(map, *hash, *lives, now)?;
             (rows, Outcome::Done)
@@ -84,6 +88,7 @@ fn decide_with_counters(
         Command::Report { .. }
         | Command::SetRoles { .. }
         | Command::SetZone { .. }
+        | Command::SetName { .. }
         | Command::Drain { .. }
         | Command::Undrain { .. }
         | Command::Drained { .. }
@@ -107,6 +112,7 @@ fn decide_simple(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, Cluste
             check_text("zone", zone)?;
             update_node(map, *node, |node| node.profile.zone.clone_from(zone))
         },
+        Command::SetName { node, name } => names::set(map, *node, name),
         Command::Drain { node } => drain(map, *node),
         Command::Undrain { node } => transition_node(
             map,
@@ -137,6 +143,7 @@ fn decide_simple(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, Cluste
         Command::Init(_)
         | Command::CreateToken { .. }
         | Command::Admit { .. }
+        | Command::AdmitNamed { .. }
         | Command::RotateGossipKey { .. }
         | Command::ForgetGossipKeys => Err(ClusterCommandError::Invalid {
             what: "command".into(),
@@ -144,7 +151,7 @@ fn decide_simple(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, Cluste
     }
 }
 
-fn member(map: &ClusterMap, id: NodeId) -> Result<&Node, ClusterCommandError> {
+pub(super) fn member(map: &ClusterMap, id: NodeId) -> Result<&Node, ClusterCommandError> {
     let node = map
         .nodes
         .get(&id)
@@ -240,7 +247,11 @@ fn drain(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, ClusterCommandError> 
     transition_node(map, id, &[NodeState::Active], NodeState::Draining)
 }
 
-fn remove(map: &ClusterMap, id: NodeId, force: bool) -> Result<Vec<Row>, ClusterCommandError> {
+pub(super) fn remove(
+    map: &ClusterMap,
+    id: NodeId,
+    force: bool,
+) -> Result<Vec<Row>, ClusterCommandError> {
     let node = map
         .nodes
         .get(&id)

@@ -139,6 +139,22 @@ pub(super) fn admit(
             Err(ClusterCommandError::Token)
         };
     }
+    let (id, node) = add_node(map, profile, now, counters)?;
+    let used = Token {
+        used: Some(TokenUse { key, node: id }),
+        ..*token
+    };
+    let rows = vec![node, Row::Token(hash, Some(used))];
+    Ok((rows, Outcome::Admitted(id)))
+}
+
+/// Assigns an ID to an authenticated node and returns its row.
+pub(super) fn add_node(
+    map: &ClusterMap,
+    profile: &Profile,
+    now: Timestamp,
+    counters: &mut Counters,
+) -> Result<(NodeId, Row), ClusterCommandError> {
     profile.check()?;
     check_release(map, &profile.version)?;
     check_address_unused(map, &profile.addresses)?;
@@ -155,12 +171,7 @@ pub(super) fn admit(
         state: NodeState::Joining,
         admitted_at: now,
     };
-    let used = Token {
-        used: Some(TokenUse { key, node: id }),
-        ..*token
-    };
-    let rows = vec![Row::Node(id, node), Row::Token(hash, Some(used))];
-    Ok((rows, Outcome::Admitted(id)))
+    Ok((id, Row::Node(id, node)))
 }
 
 /// Rejects a release that could not read the cluster's data.

@@ -111,6 +111,15 @@ pub struct TokenUse {
     pub node: NodeId,
 }
 
+/// The node that has a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameHolder {
+    pub node: NodeId,
+    /// SHA-256 of the public key with which the node was admitted under this name. The same key can
+    /// retry.
+    pub key: Option<[u8; 32]>,
+}
+
 /// A gossip encryption key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GossipKey {
@@ -173,6 +182,8 @@ pub enum Row {
     Token(TokenHash, Option<Token>),
     GossipKey(u32, Option<GossipKey>),
     Request(u64, Option<CompletedRequest>),
+    /// A node name. Since release 0.3.0.
+    Name(String, Option<NameHolder>),
 }
 
 /// The cluster metadata. A node's copy may be slightly stale.
@@ -193,6 +204,8 @@ pub struct ClusterMap {
     pub gossip_keys: BTreeMap<u32, GossipKey>,
     /// The results of recent commands, oldest first.
     pub requests: BTreeMap<u64, CompletedRequest>,
+    /// The names of nodes that have a bootstrap secret, at most one per node. Includes removed nodes.
+    pub names: BTreeMap<String, NameHolder>,
 }
 
 impl ClusterMap {
@@ -207,6 +220,7 @@ impl ClusterMap {
             Row::Token(hash, token) => put(&mut self.tokens, hash, token),
             Row::GossipKey(id, key) => put(&mut self.gossip_keys, id, key),
             Row::Request(place, request) => put(&mut self.requests, place, request),
+            Row::Name(name, holder) => put(&mut self.names, name, holder),
         }
     }
 
@@ -228,6 +242,8 @@ impl ClusterMap {
         rows.extend(keys.map(|(id, key)| Row::GossipKey(*id, Some(key.clone()))));
         let requests = self.requests.iter();
         rows.extend(requests.map(|(place, kept)| Row::Request(*place, Some(kept.clone()))));
+        let names = self.names.iter();
+        rows.extend(names.map(|(name, holder)| Row::Name(name.clone(), Some(*holder))));
         rows
     }
 

@@ -6,9 +6,11 @@
 
 mod command;
 mod decide;
+mod formation;
 mod gossip_keys;
 mod join;
 mod map;
+mod names;
 mod node;
 mod recovery;
 mod release;
@@ -19,9 +21,10 @@ mod tests;
 
 pub use command::{ClusterCommandError, Command, Decision, Init, Outcome, Request, RequestId};
 pub use decide::decide;
+pub use formation::{Candidate, Formation, FormationStep, SeedStatus, WaitReason};
 pub use map::{
     Assignment, ClusterCa, ClusterId, ClusterIdError, ClusterMap, CompletedRequest, Counters,
-    GossipKey, Identity, Row, Settings, Token, TokenHash, TokenUse,
+    GossipKey, Identity, NameHolder, Row, Settings, Token, TokenHash, TokenUse,
 };
 pub use node::{Addresses, Node, NodeState, Profile, Roles};
 pub use recovery::{RecoveryParams, recover_cluster};

@@ -1,5 +1,6 @@
 mod gossip_keys;
 mod lifecycle;
+mod names;
 
 use std::{collections::BTreeSet, time::Duration};
 

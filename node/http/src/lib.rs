@@ -20,7 +20,7 @@ mod problem;
 pub mod server;
 
 pub use self::{
-    api::{monitoring_router, router, waiting_router},
+    api::{WaitingFor, monitoring_router, router, waiting_router},
     aws::{Control, aws_router},
     limits::Limits,
 };

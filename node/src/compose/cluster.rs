@@ -121,7 +121,14 @@ impl Cluster {
         )?;
         owners.follow(meta.watch());
         link.control.register(Kind::Meta, meta.handler());
-        link.transport.serve_join(meta.join_handler());
+        let bootstrap = config
+            .cluster
+            .link
+            .as_ref()
+            .and_then(|link| link.bootstrap.as_ref());
+        let secret = bootstrap.map(|bootstrap| &bootstrap.secret);
+        link.transport
+            .serve_join(meta.bootstrap_handler(secret, &link.identity.authority));
         let gossip = Arc::new(link.gossip);
         let follower = MembershipSync {
             meta: Arc::clone(&meta),
@@ -129,6 +136,7 @@ impl Cluster {
             gossip: Arc::clone(&gossip),
             identity: link.identity,
             profile: link.profile,
+            name: bootstrap.map(|bootstrap| bootstrap.name.clone()),
             address: link.address,
             data: config.node.data_dir.clone(),
             clock: Arc::clone(&clock),

@@ -180,6 +180,8 @@ pub(super) struct MembershipSync {
     pub(super) gossip: Arc<Gossip>,
     pub(super) identity: ClusterIdentity,
     pub(super) profile: Profile,
+    /// The name under which an empty node can replace this one. `None` without a bootstrap secret.
+    pub(super) name: Option<String>,
     pub(super) data: PathBuf,
     pub(super) clock: Arc<dyn Clock>,
     /// This node's advertised address.
@@ -198,6 +200,9 @@ impl MembershipSync {
         let mut introducing = JoinSet::new();
         let (meta, profile) = (Arc::clone(&self.meta), self.profile.clone());
         introducing.spawn(sync_roles_and_zone(meta, self.identity.node, profile));
+        if let Some(name) = self.name.take() {
+            introducing.spawn(sync_name(Arc::clone(&self.meta), self.identity.node, name));
+        }
         loop {
             let known = Arc::clone(&map.borrow_and_update());
             let heard = members.borrow_and_update().clone();
@@ -299,19 +304,36 @@ async fn sync_roles_and_zone(meta: Arc<Meta>, node: NodeId, profile: Profile) {
         (known.zone != zone).then_some(Command::SetZone { node, zone }),
     ];
     for change in changes.into_iter().flatten() {
-        loop {
-            match meta.command(change.clone()).await {
-                Ok(_) => break,
-                // A quorum of nodes may start later than this one.
-                Err(error @ (MetaError::NoQuorum | MetaError::Unknown)) => {
-                    tracing::info!(%error, "the cluster has not confirmed this node's roles or zone; will retry");
-                    sleep(PROFILE_RETRY_DELAY).await;
-                },
-                Err(error) => {
-                    tracing::warn!(%error, "the cluster rejected this node's roles or zone");
-                    break;
-                },
-            }
+        propose(&meta, change, "roles or zone").await;
+    }
+}
+
+/// Records this node's name as soon as every member can read it.
+async fn sync_name(meta: Arc<Meta>, node: NodeId, name: String) {
+    let mut map = meta.watch();
+    let is_supported = map
+        .wait_for(|map| map.oldest_release() >= Release::V0_3)
+        .await
+        .is_ok();
+    if is_supported && meta.map().member_named(&name) != Some(node) {
+        propose(&meta, Command::SetName { node, name }, "name").await;
+    }
+}
+
+/// Retries a change to this node's record until it is committed or rejected.
+async fn propose(meta: &Meta, change: Command, subject: &str) {
+    loop {
+        match meta.command(change.clone()).await {
+            Ok(_) => return,
+            // A quorum of nodes may start later than this one.
+            Err(error @ (MetaError::NoQuorum | MetaError::Unknown)) => {
+                tracing::info!(%error, "the cluster has not confirmed this node's {subject}; will retry");
+                sleep(PROFILE_RETRY_DELAY).await;
+            },
+            Err(error) => {
+                tracing::warn!(%error, "the cluster rejected this node's {subject}");
+                return;
+            },
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Composition root: assembles storage, shards, fleet, broker and listeners into a node. Startup
 //! proceeds from storage outward, and shutdown in reverse.
 
+mod bootstrap;
 mod cluster;
 mod disk;
 mod disk_space;
@@ -20,6 +21,7 @@ mod settings;
 mod sys_topics;
 mod tls;
 mod trust;
+mod waiting;
 
 use std::{
     sync::Arc,
@@ -272,6 +274,7 @@ async fn open_disk_and_join(
     metrics: &PrometheusHandle,
 ) -> Result<(Disk, Cluster, Option<RaftRuntime>), StartError> {
     datadir::check_complete(&config.node.data_dir)?;
+    Box::pin(bootstrap::ensure_identity(config, clock.as_ref(), metrics)).await?;
     let identity = membership::identity(config).map_err(StartError::Member)?;
     let me = LocalIdentity::new(config, identity.as_ref());
     let stores = Stores::open(config, me.shards, DiskFullPolicy::Wait(metrics)).await?;

@@ -2,8 +2,11 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
+use umbel_cluster::meta::BootstrapConfig;
+use umbel_core::cluster::Secret;
+
 use super::{
-    ConfigError,
+    ConfigError, events,
     raw::{self, NodeRole},
     resolve::{invalid_value, positive},
 };
@@ -12,6 +15,10 @@ use super::{
 const ZONE_BYTES_MAX: usize = 64;
 /// A longer list exceeds any sensible cluster and is probably a mistake.
 const SEEDS_MAX: usize = 64;
+/// A host that receives a probe could guess a short secret offline.
+const SECRET_CHARS_MIN: usize = 32;
+/// The limit of the cluster map, and of a DNS name.
+const NAME_BYTES_MAX: usize = 255;
 
 /// See `[cluster]`.
 #[derive(Clone, Debug)]
@@ -52,6 +59,8 @@ pub struct Link {
     pub gossip_bind: SocketAddr,
     /// The initial peers, as `host:port`.
     pub seeds: Vec<String>,
+    /// `None` without a bootstrap secret.
+    pub bootstrap: Option<BootstrapConfig>,
 }
 
 pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
@@ -103,6 +112,7 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
 }
 
 fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
+    let bootstrap = bootstrap(raw)?;
     let Some(bind) = raw.bind else {
         let lonely = [
             ("cluster.advertise", raw.advertise.is_some()),
@@ -114,7 +124,7 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
             None => Ok(None),
         };
     };
-    if raw.advertise.is_none() && bind.ip().is_unspecified() {
+    if raw.advertise.is_none() && bootstrap.is_none() && bind.ip().is_unspecified() {
         return Err(invalid_value(
             "cluster.advertise",
             "must be set to the address at which other nodes reach this one, because `bind` is a wildcard address",
@@ -139,7 +149,84 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
         advertise: raw.advertise.clone(),
         gossip_bind: raw.gossip_bind.unwrap_or(bind),
         seeds: raw.seeds.clone(),
+        bootstrap,
     }))
+}
+
+fn bootstrap(raw: &raw::Cluster) -> Result<Option<BootstrapConfig>, ConfigError> {
+    let key = "cluster.bootstrap_secret_file";
+    let Some(path) = &raw.bootstrap_secret_file else {
+        let unused = |key| {
+            Err(invalid_value(
+                key,
+                "has no effect without `cluster.bootstrap_secret_file`",
+            ))
+        };
+        return match (raw.expected_nodes, &raw.node_name) {
+            (Some(_), _) => unused("cluster.expected_nodes"),
+            (_, Some(_)) => unused("cluster.node_name"),
+            (None, None) => Ok(None),
+        };
+    };
+    if raw.seeds.is_empty() {
+        return Err(invalid_value(
+            key,
+            "requires `cluster.bind` and `cluster.seeds`",
+        ));
+    }
+    let text = events::read(key, path)?;
+    let secret = text.trim();
+    if secret.chars().count() < SECRET_CHARS_MIN {
+        let why = format!(
+            "{}: the secret has fewer than {SECRET_CHARS_MIN} characters: create one with `openssl rand -hex 32`",
+            path.display()
+        );
+        return Err(invalid_value(key, why));
+    }
+    if let Some(expected) = raw.expected_nodes {
+        check_expected_nodes(expected, &raw.roles)?;
+    }
+    Ok(Some(BootstrapConfig {
+        secret: Secret::new(secret.into()),
+        name: node_name(raw)?,
+        expected_nodes: raw.expected_nodes,
+    }))
+}
+
+fn check_expected_nodes(expected: usize, roles: &[NodeRole]) -> Result<(), ConfigError> {
+    let why = if expected < 2 {
+        format!(
+            "is {expected}, but must be at least 2: a single node cannot know whether a cluster exists"
+        )
+    } else if !roles.contains(&NodeRole::Voter) || !roles.contains(&NodeRole::Shards) {
+        "requires the roles voter and shards, because this node could found the cluster: remove the key".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(invalid_value("cluster.expected_nodes", why))
+}
+
+fn node_name(raw: &raw::Cluster) -> Result<String, ConfigError> {
+    let key = "cluster.node_name";
+    let name = match &raw.node_name {
+        Some(name) => name.clone(),
+        None => events::read(key, "/proc/sys/kernel/hostname".as_ref())?
+            .trim()
+            .to_owned(),
+    };
+    // Many machines have the name `localhost`, and would replace each other.
+    let is_shared = name.split('.').next() == Some("localhost");
+    if name.is_empty()
+        || is_shared
+        || name.len() > NAME_BYTES_MAX
+        || name.chars().any(char::is_control)
+    {
+        let why = format!(
+            "{name:?} cannot identify this node: set a unique, printable name of 1 to {NAME_BYTES_MAX} bytes"
+        );
+        return Err(invalid_value(key, why));
+    }
+    Ok(name)
 }
 
 /// Checks the `host:port` syntax. The name is resolved only on use.
@@ -185,6 +272,34 @@ mod tests {
                 .expect("a link");
         assert_eq!(link.gossip_bind, link.bind);
         assert_eq!(link.seeds.len(), 2);
+    }
+
+    #[test]
+    fn bootstrap_settings_are_validated_and_the_secret_is_redacted() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let path = file.path().display();
+        let base = format!("bind = '0.0.0.0:7400'\nbootstrap_secret_file = '{path}'\n");
+        let with = |more: &str| read(&format!("{base}seeds = ['umbel:7400']\n{more}"));
+        std::fs::write(&file, "short").expect("written");
+        assert!(with("").expect_err("too short").contains("fewer than 32"));
+        std::fs::write(&file, "x".repeat(32) + "\n").expect("written");
+        let link = with("node_name = 'a'").expect("usable").link;
+        let bootstrap = link.and_then(|link| link.bootstrap).expect("enabled");
+        assert_eq!(bootstrap.secret.expose(), [b'x'; 32]);
+        assert!(format!("{bootstrap:?}").contains("Secret(..)"));
+        for (rejected, key) in [
+            (read(&base), "bootstrap_secret_file"),
+            (read("expected_nodes = 3"), "expected_nodes"),
+            (with("expected_nodes = 1"), "expected_nodes"),
+            (
+                with("expected_nodes = 3\nroles = ['gateway']"),
+                "expected_nodes",
+            ),
+            (with("node_name = 'localhost'"), "node_name"),
+        ] {
+            let error = rejected.expect_err(key);
+            assert!(error.starts_with(&format!("cluster.{key}: ")), "{error}");
+        }
     }
 
     #[test]

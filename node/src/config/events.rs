@@ -176,7 +176,7 @@ fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
     Ok(Some(bucket.with_prefix(&media.s3_prefix)))
 }
 
-fn read(key: &str, path: &Path) -> Result<String, ConfigError> {
+pub(super) fn read(key: &str, path: &Path) -> Result<String, ConfigError> {
     let unread =
         |why: &dyn std::fmt::Display| invalid_value(key, format!("{}: {why}", path.display()));
     let text = text_file::read(path).map_err(|why| unread(&why))?;

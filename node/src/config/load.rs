@@ -72,6 +72,10 @@ impl LoadedConfig {
             ("media.s3_secret_key_file", &media.s3_secret_key_file),
             ("media.s3_ca", &media.s3_ca),
         ];
+        let cluster = [(
+            "cluster.bootstrap_secret_file",
+            &self.raw.cluster.bootstrap_secret_file,
+        )];
         let policies = [
             ("policy.device", &policy.device),
             ("policy.app", &policy.app),
@@ -82,6 +86,7 @@ impl LoadedConfig {
             .chain(provisioning)
             .chain(cameras)
             .chain(media)
+            .chain(cluster)
             .chain(policies)
             .map(|(key, path)| (key.to_owned(), path));
         let users = self.raw.user.iter();

@@ -101,13 +101,23 @@ section!(
         shards: u16 = 64,
         /// Listen address for other nodes (TCP, mutual TLS). If not set, the node runs standalone and opens no cluster port.
         bind: Option<SocketAddr> = None,
-        /// Address at which other nodes reach `bind`, if it differs: `host:port` or `host`.
+        /// Address at which other nodes reach `bind`, if it differs: `host:port` or `host`. With a bootstrap secret
+        /// and a wildcard `bind`, the default is the local address that leads to the seeds.
         advertise: Option<String> = None,
         /// Listen address for gossip (UDP). Default: the address and port of `bind`.
         gossip_bind: Option<SocketAddr> = None,
         /// Nodes to contact first to discover the cluster, as `host:port` of their `bind`. A name can resolve to several
         /// addresses.
         seeds: Vec<String> = Vec::new(),
+        /// File that contains a secret of at least 32 characters, the same on all nodes. With it, a node without data joins or
+        /// founds a cluster automatically.
+        bootstrap_secret_file: Option<PathBuf> = None,
+        /// Number of nodes that `seeds` lead to. They found a cluster when all of them respond and none has data. If not set, the
+        /// node only joins an existing cluster.
+        expected_nodes: Option<usize> = None,
+        /// Unique name of this node, used with a bootstrap secret. A node without data replaces the unreachable member that has its
+        /// name. Default: the host name.
+        node_name: Option<String> = None,
         /// Failure domain of this node. Umbel spreads the replicas of a shard over zones.
         zone: String = String::new(),
         /// Roles of this node: any of voter, shards and gateway.

@@ -32,6 +32,12 @@ pub(super) fn invalid_value(key: impl Into<String>, detail: impl Into<String>) -
 pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
     let policies = policies::resolve(&raw.policy)?;
     addresses::check(raw)?;
+    if raw.node.id.is_some() && raw.cluster.bootstrap_secret_file.is_some() {
+        return Err(invalid_value(
+            "node.id",
+            "conflicts with `cluster.bootstrap_secret_file`: the cluster assigns node IDs",
+        ));
+    }
     Ok(Config {
         node: node(&raw.node)?,
         cluster: cluster::resolve(&raw.cluster)?,

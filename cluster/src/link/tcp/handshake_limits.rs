@@ -16,7 +16,7 @@ const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKES_PER_HOST_MAX: usize = 32;
 
 #[derive(Default)]
-pub(super) struct HandshakeLimits(Mutex<PendingHandshakes>);
+pub(in crate::link) struct HandshakeLimits(Mutex<PendingHandshakes>);
 
 #[derive(Default)]
 struct PendingHandshakes {
@@ -25,14 +25,17 @@ struct PendingHandshakes {
 }
 
 /// A handshake slot, released on drop.
-pub(super) struct HandshakePermit {
+pub(in crate::link) struct HandshakePermit {
     limits: Arc<HandshakeLimits>,
     address: IpAddr,
 }
 
 impl HandshakeLimits {
     /// Acquires a slot for `address`, if one is free.
-    pub(super) fn try_acquire(self: &Arc<Self>, address: IpAddr) -> Option<HandshakePermit> {
+    pub(in crate::link) fn try_acquire(
+        self: &Arc<Self>,
+        address: IpAddr,
+    ) -> Option<HandshakePermit> {
         let address = host(address);
         let mut guests = self.0.lock();
         let here = guests.of.get(&address).copied().unwrap_or_default();

@@ -55,6 +55,7 @@ use super::{
     tls::{Credentials, CredentialsError},
 };
 use crate::LocalHealth;
+pub(super) use handshake_limits::HandshakeLimits;
 
 /// Timeout for sending `Goaway` frames at shutdown.
 const GOAWAY_TIMEOUT: Duration = Duration::from_millis(250);

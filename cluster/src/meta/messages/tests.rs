@@ -50,7 +50,7 @@ fn request_wire_format_is_stable() {
             Command::Admit {
                 token: [1; 32],
                 key: [2; 32],
-                profile,
+                profile: profile.clone(),
             },
             format!("02{ones}{twos}{ADDRESSES}017a01010005302e312e30"),
         ),
@@ -98,6 +98,21 @@ fn request_wire_format_is_stable() {
             "0d01fb100e00".to_owned(),
         ),
         (Command::ForgetGossipKeys, "0e".to_owned()),
+        (
+            Command::AdmitNamed {
+                name: "n".to_owned(),
+                key: [2; 32],
+                profile,
+            },
+            format!("0f016e{twos}{ADDRESSES}017a01010005302e312e30"),
+        ),
+        (
+            Command::SetName {
+                node,
+                name: "n".to_owned(),
+            },
+            "1002016e".to_owned(),
+        ),
     ];
     for (command, golden) in commands {
         let id = RequestId(5);

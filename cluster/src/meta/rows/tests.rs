@@ -2,8 +2,9 @@ use std::time::Duration;
 
 use umbel_core::{
     cluster::{
-        Addresses, Assignment, ClusterCa, ClusterId, CompletedRequest, GossipKey, Identity, Node,
-        NodeState, Outcome, Profile, RequestId, Roles, Secret, Settings, Token, TokenUse,
+        Addresses, Assignment, ClusterCa, ClusterId, CompletedRequest, GossipKey, Identity,
+        NameHolder, Node, NodeState, Outcome, Profile, RequestId, Roles, Secret, Settings, Token,
+        TokenUse,
     },
     time::Timestamp,
 };
@@ -23,6 +24,8 @@ const SHARD: &str = "060003=0102010201030104";
 const TOKEN: &str = "070808080808080808080808080808080808080808080808080808080808080808=01fd006c50c4a001000001050505050505050505050505050505050505050505050505050505050505050502";
 const GOSSIP_KEY: &str = "0800000001=01020102fd006c50c4a0010000";
 const REQUEST: &str = "090000000000000007=01060102";
+/// Since release 0.3.0.
+const NAME: &str = "0b61=010200";
 
 fn node() -> Node {
     let profile = Profile {
@@ -89,6 +92,10 @@ fn samples() -> Vec<(Row, &'static str)> {
         id: RequestId(6),
         outcome: Outcome::Admitted(NodeId(2)),
     };
+    let holder = NameHolder {
+        node: NodeId(2),
+        key: None,
+    };
     vec![
         (Row::Identity(identity), IDENTITY),
         (Row::Counters(counters), COUNTERS),
@@ -99,6 +106,7 @@ fn samples() -> Vec<(Row, &'static str)> {
         (Row::Token([8; 32], Some(token())), TOKEN),
         (Row::GossipKey(1, Some(key)), GOSSIP_KEY),
         (Row::Request(7, Some(request)), REQUEST),
+        (Row::Name("a".to_owned(), Some(holder)), NAME),
     ]
 }
 

@@ -29,7 +29,10 @@ use crate::{
     server::{ListenerRole, layers, policy::PolicyTable},
 };
 
-pub use self::health::{disk_full::waiting_router, monitoring::monitoring_router};
+pub use self::health::{
+    monitoring::monitoring_router,
+    waiting::{WaitingFor, waiting_router},
+};
 pub(crate) use self::{faces::errors::Dialect, input::PathParams};
 
 mod alerts;

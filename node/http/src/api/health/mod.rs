@@ -1,8 +1,8 @@
 //! Health probes and the metrics endpoint.
 
-pub(super) mod disk_full;
 pub(super) mod model;
 pub(super) mod monitoring;
+pub(super) mod waiting;
 
 use axum::{
     Json,

@@ -1,4 +1,4 @@
-//! Routes of a node that waits for disk space before it starts: liveness, readiness and metrics.
+//! Routes of a node that waits before it starts: liveness, readiness and metrics.
 
 use std::sync::Arc;
 
@@ -15,24 +15,36 @@ use crate::{
     server::{ListenerRole, layers, policy::PolicyTable},
 };
 
-/// Serves probes and metrics. All other requests fail with a storage-full error and the text from
-/// `waits_for`.
+/// The condition that delays the start of a node.
+#[derive(Clone, Copy, Debug)]
+pub enum WaitingFor {
+    DiskSpace,
+    /// The node has yet to join or found a cluster.
+    Cluster,
+}
+
+/// Serves probes and metrics. All other requests fail with the text from `waits_for`.
 pub fn waiting_router(
+    cause: WaitingFor,
     waits_for: impl Fn() -> String + Send + Sync + 'static,
     metrics: impl Fn() -> String + Send + Sync + 'static,
     limits: &Limits,
 ) -> Router {
+    let (name, kind) = match cause {
+        WaitingFor::DiskSpace => ("storage", Kind::StorageFull),
+        WaitingFor::Cluster => ("quorum", Kind::NoQuorum),
+    };
     let waits_for = Arc::new(waits_for);
     let readiness = Arc::clone(&waits_for);
     let readyz = async move || {
         let check = Check {
-            name: "storage",
+            name,
             ok: false,
             detail: readiness(),
         };
         super::readiness_response(vec![check], Vec::new())
     };
-    let refuse = async move || Problem::new(Kind::StorageFull).with_detail(waits_for());
+    let refuse = async move || Problem::new(kind).with_detail(waits_for());
     let metrics = Arc::new(metrics);
     let metrics = async move || super::metrics_response(metrics());
     let router = Router::new()

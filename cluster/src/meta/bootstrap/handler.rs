@@ -1,0 +1,83 @@
+//! A member's side of automatic cluster formation: it responds to probes and admits nodes that prove
+//! the bootstrap secret.
+
+use std::{
+    future::ready,
+    net::SocketAddr,
+    sync::{Arc, Weak},
+};
+
+use bytes::Bytes;
+use metrics::counter;
+use umbel_core::cluster::{Command, Profile, Release, Secret, SeedStatus};
+
+use super::messages::{BootstrapKey, BootstrapRequest, is_bootstrap_message};
+use crate::{
+    meta::{
+        join::sha256,
+        join_handler::JoinHandler,
+        service::{Inner, Meta},
+    },
+    metrics::JOINS,
+};
+
+impl Meta {
+    /// Returns a [join handler](Self::join_handler) that also accepts the bootstrap secret.
+    /// `authority` is the CA certificate, which a new member knows before it has a map.
+    pub fn bootstrap_handler(&self, secret: Option<&Secret>, authority: &[u8]) -> JoinHandler {
+        let (with_token, inner) = (self.join_handler(), Arc::downgrade(&self.inner));
+        let key = secret.map(BootstrapKey::new);
+        let status = SeedStatus::Member(sha256(authority));
+        Arc::new(move |from, body| {
+            if !is_bootstrap_message(&body) {
+                return with_token(from, body);
+            }
+            let verified = match &key {
+                Some(key) => key.verify_request(&body).map(|request| (key, request)),
+                None => Err("the member has no `cluster.bootstrap_secret_file`".to_owned()),
+            };
+            match verified {
+                Ok((key, BootstrapRequest::Probe(nonce))) => {
+                    Box::pin(ready(Ok(key.sign_status(&nonce, &status))))
+                },
+                Ok((
+                    _,
+                    BootstrapRequest::Join {
+                        name,
+                        public,
+                        profile,
+                    },
+                )) => Box::pin(admit(Weak::clone(&inner), from, name, public, profile)),
+                Err(why) => {
+                    counter!(JOINS, "outcome" => "refused").increment(1);
+                    Box::pin(ready(Err(why)))
+                },
+            }
+        })
+    }
+}
+
+async fn admit(
+    inner: Weak<Inner>,
+    from: SocketAddr,
+    name: String,
+    public: Vec<u8>,
+    profile: Profile,
+) -> Result<Bytes, String> {
+    let inner = inner.upgrade().ok_or("the node is stopping")?;
+    let map = inner.view.map();
+    if map.identity.is_none() {
+        return Err("the member has not received the cluster map yet".to_owned());
+    }
+    // An older leader could not decode the command.
+    if map.oldest_release() < Release::V0_3 {
+        return Err(format!(
+            "a member runs release {}, and the bootstrap secret needs {} on all nodes: upgrade it, or join with a token",
+            map.oldest_release(),
+            Release::V0_3
+        ));
+    }
+    let key = sha256(&public);
+    let command = Command::AdmitNamed { name, key, profile };
+    inner.admit_with(command, from, &public).await
+}

@@ -1,0 +1,86 @@
+//! Node names. A name outlives the node's disk, so it identifies the member that an empty node
+//! replaces.
+
+use super::{
+    command::{ClusterCommandError, Outcome},
+    decide::{member, remove},
+    join,
+    map::{ClusterMap, Counters, NameHolder, Row},
+    node::{Profile, check_text},
+    release::Release,
+};
+use crate::{ids::NodeId, time::Timestamp};
+
+impl ClusterMap {
+    /// Returns the member that has this name.
+    pub fn member_named(&self, name: &str) -> Option<NodeId> {
+        let node = self.names.get(name)?.node;
+        (!self.is_removed(node)).then_some(node)
+    }
+}
+
+/// Admits a node with a new ID, and removes the member that had its name. The old ID must not
+/// return, because its Raft votes and log are lost.
+pub(super) fn admit(
+    map: &ClusterMap,
+    (name, key): (&str, [u8; 32]),
+    profile: &Profile,
+    now: Timestamp,
+    counters: &mut Counters,
+) -> Result<(Vec<Row>, Outcome), ClusterCommandError> {
+    check_name(map, name)?;
+    let is_retry = map
+        .names
+        .get(name)
+        .is_some_and(|held| held.key == Some(key));
+    let mut rows = match map.member_named(name) {
+        Some(node) if is_retry => return Ok((Vec::new(), Outcome::Admitted(node))),
+        Some(node) => remove(map, node, true)?,
+        None => Vec::new(),
+    };
+    // The new node may have the address of the member that it replaces.
+    let mut remaining = map.clone();
+    for row in &rows {
+        remaining.apply(row.clone());
+    }
+    let (node, row) = join::add_node(&remaining, profile, now, counters)?;
+    let key = Some(key);
+    rows.extend([
+        row,
+        Row::Name(name.to_owned(), Some(NameHolder { node, key })),
+    ]);
+    Ok((rows, Outcome::Admitted(node)))
+}
+
+/// Gives a running member a name, and releases its previous one. The member takes the name from any
+/// other node, so that machines can swap names.
+pub(super) fn set(
+    map: &ClusterMap,
+    node: NodeId,
+    name: &str,
+) -> Result<Vec<Row>, ClusterCommandError> {
+    check_name(map, name)?;
+    member(map, node)?;
+    if map.member_named(name) == Some(node) {
+        return Ok(Vec::new());
+    }
+    let previous = map.names.iter().filter(|(_, held)| held.node == node);
+    let mut rows: Vec<Row> = previous
+        .map(|(old, _)| Row::Name(old.clone(), None))
+        .collect();
+    rows.push(Row::Name(
+        name.to_owned(),
+        Some(NameHolder { node, key: None }),
+    ));
+    Ok(rows)
+}
+
+fn check_name(map: &ClusterMap, name: &str) -> Result<(), ClusterCommandError> {
+    // Older releases exit when they read a name row.
+    if name.is_empty() || map.oldest_release() < Release::V0_3 {
+        return Err(ClusterCommandError::Invalid {
+            what: "node name".into(),
+        });
+    }
+    check_text("node name", name)
+}
