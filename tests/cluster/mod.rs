@@ -35,6 +35,7 @@ mod owner;
 mod partition;
 mod pressure;
 mod quorum_loss;
+mod rebalance;
 mod renewal;
 mod revocation;
 mod roles;

@@ -4,6 +4,7 @@
 //! [`decide()`] turns a [`Command`] into [`Row`]s or rejects it. Ordering, storage, replication and
 //! failure detection happen outside this module.
 
+mod balance;
 mod command;
 mod decide;
 mod formation;
@@ -19,6 +20,7 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
+pub use balance::{ConnectionCounts, RebalanceStep};
 pub use command::{ClusterCommandError, Command, Decision, Init, Outcome, Request, RequestId};
 pub use decide::decide;
 pub use formation::{Candidate, Formation, FormationStep, SeedStatus, WaitReason};

@@ -195,7 +195,7 @@ pub enum Command {
     /// List shards and transfer their ownership.
     #[command(subcommand)]
     Shard(ShardCommand),
-    /// Create join tokens and change cluster settings.
+    /// Create join tokens, rebalance connections and change cluster settings.
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Link edge sites that run their own cluster.

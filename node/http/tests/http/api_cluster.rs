@@ -28,6 +28,8 @@ async fn unhealthy_nodes_and_shards_are_listed_first() {
     let nodes = api.get("/api/v1/cluster/nodes").await.json();
     assert_eq!(nodes["items"][0]["state"], "down");
     assert_eq!(ids(nodes), [2, 3, 1]);
+    let balance = api.get("/api/v1/cluster/connections").await.json();
+    assert_eq!(balance["missing_nodes"], serde_json::json!([2, 3]));
     let shards = api.get("/api/v1/cluster/shards").await.json();
     assert_eq!(shards["items"][0]["state"], "no-quorum");
     assert_eq!(ids(shards), [2, 0, 1]);
@@ -65,6 +67,8 @@ async fn cluster_changes_require_json() {
         ("nodes/3/remove", "{\"farce\":true}"),
         ("replace-after", "{\"seconds\":29}"),
         ("replace-after", "{}"),
+        ("connections/rebalance", "{\"rate\":0}"),
+        ("connections/rebalance", "{\"rate\":10001}"),
     ];
     for (path, body) in wrong {
         let path = format!("/api/v1/cluster/{path}");

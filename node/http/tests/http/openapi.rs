@@ -64,6 +64,8 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/cluster",
             "/api/v1/cluster/backup",
             "/api/v1/cluster/configurations",
+            "/api/v1/cluster/connections",
+            "/api/v1/cluster/connections/rebalance",
             "/api/v1/cluster/gossip-key/rotate",
             "/api/v1/cluster/nodes",
             "/api/v1/cluster/nodes/{node}/drain",

@@ -213,6 +213,20 @@ impl Broker {
         self.connections.drain_connections(rate, servers).await
     }
 
+    /// Disconnects `count` clients like [`Self::drain_connections`], evenly over `duration`, and
+    /// returns their number. The oldest connections go first, so that a client that returns is not
+    /// chosen again. Returns `None` if another call is in progress.
+    pub async fn shed_connections(
+        &self,
+        count: usize,
+        duration: std::time::Duration,
+        servers: Vec<String>,
+    ) -> Option<usize> {
+        self.connections
+            .shed_connections(count, duration, servers)
+            .await
+    }
+
     /// Returns whether every node and shard has advertised its subscriptions once. Until then
     /// messages are broadcast, so a starting node should not get clients yet.
     pub fn knows_routes(&self) -> bool {

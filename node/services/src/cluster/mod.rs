@@ -3,6 +3,7 @@
 mod control_plane;
 mod model;
 pub mod peers;
+mod rebalance;
 mod report;
 pub(crate) mod rpc;
 mod service;
@@ -14,6 +15,7 @@ mod views;
 pub use self::{
     control_plane::{ControlPlane, MetaControlPlane},
     model::{BackupStream, Cluster, Node, NodeState, Nodes, OperatorError, Shards, Token},
+    rebalance::{ConnectionBalance, GatewayConnections, RebalanceResult},
     report::format_clock_offset,
     rpc::serve,
     service::{ClusterService, LocalNode},

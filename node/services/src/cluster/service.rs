@@ -138,7 +138,7 @@ impl ClusterService {
         self.0.nodes.owner(shard).map(|owner| owner.node)
     }
 
-    async fn reports(&self) -> BTreeMap<NodeId, NodeReport> {
+    pub(super) async fn reports(&self) -> BTreeMap<NodeId, NodeReport> {
         let replies = self.call_peers(GetReport, REPORT_TIMEOUT).await;
         let mut reports = BTreeMap::from([(self.0.nodes.me(), self.report())]);
         reports.extend(replies.by_node);

@@ -1,5 +1,6 @@
 //! `umbel ctl node`, `umbel ctl shard` and `umbel ctl cluster`.
 
+mod rebalance;
 mod settings;
 mod show;
 pub(super) mod status;
@@ -111,6 +112,9 @@ pub enum ClusterCommand {
         #[arg(long, default_value = "1h", value_parser = span)]
         ttl: Duration,
     },
+    /// Move client connections until all nodes have an equal share, for example after you add a node. Nodes with too many
+    /// connections disconnect clients, and keep their sessions. Press Ctrl-C to stop.
+    Rebalance(rebalance::RebalanceArgs),
     #[command(flatten)]
     Setting(SettingCommand),
 }
@@ -204,6 +208,7 @@ pub(super) async fn run(
             let made = post(client, &path, json!({ "ttl_seconds": ttl })).await?;
             Ok(stdout_output(style.render(&made, show::token)))
         },
+        ClusterCommand::Rebalance(args) => Box::pin(rebalance::run(client, args, style)).await,
         ClusterCommand::Setting(SettingCommand::RotateGossipKey { dry_run: true, .. }) => {
             settings::show_gossip_key(client, style).await
         },

@@ -3,6 +3,7 @@
 //! Every change is a POST with a JSON body. This prevents CSRF: a cross-origin request needs a CORS
 //! preflight, which the API never approves.
 
+mod connections;
 pub(super) mod usage;
 
 use std::{ops::RangeInclusive, time::Duration};
@@ -45,6 +46,8 @@ pub(super) fn routes() -> Vec<Route> {
         get,
         nodes,
         usage::get,
+        connections::get,
+        connections::rebalance,
         drain,
         undrain,
         remove,

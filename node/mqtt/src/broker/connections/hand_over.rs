@@ -1,4 +1,4 @@
-//! Redirects the clients of a draining node to other nodes.
+//! Redirects the clients of a draining or overfull node to other nodes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,6 +39,39 @@ impl Connections {
         }
         tracing::info!(connections = sent, "moved connections to other nodes");
         sent
+    }
+
+    /// See [`Broker::shed_connections`](crate::broker::Broker::shed_connections).
+    pub(crate) async fn shed_connections(
+        &self,
+        count: usize,
+        duration: Duration,
+        servers: Vec<String>,
+    ) -> Option<usize> {
+        let _only_step = self.shedding.try_lock().ok()?;
+        *self.other_servers.lock() = servers;
+        let mut oldest = Vec::new();
+        self.connected.for_each(|mailbox| {
+            if let Some(connection) = &mailbox.lock().connection {
+                oldest.push((connection.since, Arc::clone(mailbox), mailbox.epoch()));
+            }
+        });
+        if count < oldest.len() {
+            oldest.select_nth_unstable_by_key(count, |(since, ..)| *since);
+            oldest.truncate(count);
+        }
+        let interval = duration / u32::try_from(oldest.len()).unwrap_or(u32::MAX).max(1);
+        let (mut due, mut sent) = (tokio::time::Instant::now(), 0);
+        for (_, mailbox, epoch) in oldest {
+            due += interval;
+            tokio::time::sleep_until(due).await;
+            sent += usize::from(mailbox.epoch() == epoch && mailbox.evict(epoch, Eviction::Moved));
+        }
+        tracing::info!(
+            connections = sent,
+            "disconnected clients to rebalance the cluster"
+        );
+        Some(sent)
     }
 
     /// Returns the server for a drained client. The choice is stable per client and evenly

@@ -38,6 +38,8 @@ pub(crate) struct Connections {
     take_overs: TakeoverLimiter,
     /// Server references for drained clients.
     pub(super) other_servers: Mutex<Vec<String>>,
+    /// Held during a step of a rebalance, so that concurrent requests cannot add up their rates.
+    shedding: tokio::sync::Mutex<()>,
     meters: Meters,
     /// Lets methods that take `&self` obtain an `Arc`.
     this: Weak<Self>,
@@ -56,6 +58,7 @@ impl Connections {
             windows: window::ProxyShared::default(),
             take_overs: TakeoverLimiter::default(),
             other_servers: Mutex::default(),
+            shedding: tokio::sync::Mutex::default(),
             meters: Meters::new(),
             this: Weak::clone(this),
         })

@@ -15,6 +15,7 @@ use crate::{
         SendDirect,
     },
     cluster::{
+        rebalance::ShedConnections,
         report::NodeReport,
         service::{FindCertificateClients, GetReport},
         snapshot_readers::{
@@ -48,6 +49,7 @@ requests! {
         History(QueryHistory) since V0_2,
         Media(MediaRequest) since V0_2,
         Usage(GetUsage) since V0_3,
+        ShedConnections(ShedConnections) since V0_3,
     }
 }
 
@@ -69,5 +71,6 @@ responses! {
         History(Box<umbel_history::QueryResult>),
         Media(MediaResponse),
         Usage(Vec<(Timestamp, Usage)>),
+        Disconnected(u64),
     }
 }

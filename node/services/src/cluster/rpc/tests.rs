@@ -21,6 +21,7 @@ use crate::{
         SendDirect,
     },
     cluster::{
+        rebalance::ShedConnections,
         report::{NodeReport, ReplicaReport},
         service::{FindCertificateClients, GetReport},
         snapshot_readers::{
@@ -495,4 +496,15 @@ fn usage_encoding_is_stable() {
         &NodeResponse::Usage(vec![(NOW, usage)]),
         &format!("0e0106{two}010101020103010401050106{zero}00{two}"),
     );
+}
+
+#[test]
+fn rebalance_encoding_is_stable() {
+    let request = ShedConnections {
+        count: 7,
+        duration: std::time::Duration::from_secs(2),
+        servers: vec!["a".to_owned()],
+    };
+    assert_encoding(&NodeRequest::ShedConnections(request), "12070200010161");
+    assert_encoding(&NodeResponse::Disconnected(7), "0f07");
 }
