@@ -1,0 +1,53 @@
+{{/* Short enough for the suffixes that a StatefulSet adds to its labels. */}}
+{{- define "umbel.name" -}}
+{{- .Release.Name | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "umbel.selector" -}}
+app.kubernetes.io/name: umbel
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "umbel.labels" -}}
+{{ include "umbel.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end -}}
+
+{{/* umbel.toml without `expected_nodes`. Only empty nodes read that key, so scaling must not restart the others. */}}
+{{- define "umbel.config" -}}
+[node]
+# A subdirectory, because the root of the volume belongs to root.
+data_dir = "/var/lib/umbel/data"
+
+[monitoring]
+bind = "0.0.0.0:9464"
+
+[api]
+bind = "0.0.0.0:8444"
+
+[tls]
+ca = "/etc/umbel/tls/ca.crt"
+certificate = "/etc/umbel/tls/tls.crt"
+key = "/etc/umbel/tls/tls.key"
+
+[[listener]]
+name = "mqtts"
+kind = "tls"
+bind = "0.0.0.0:8883"
+identity = "certificate"
+
+[[listener]]
+name = "apps"
+kind = "tls"
+bind = "0.0.0.0:8884"
+identity = "password"
+
+{{ .Values.extraConfig }}
+
+[cluster]
+bind = "0.0.0.0:7400"
+seeds = ["{{ include "umbel.name" . }}-nodes.{{ .Release.Namespace }}.svc:7400"]
+shards = {{ int .Values.shards }}
+bootstrap_secret_file = "/etc/umbel/bootstrap/secret"
+{{- end -}}

@@ -1,0 +1,13 @@
+{{- if lt (int .Values.replicas) 3 }}
+{{- fail "replicas must be at least 3: a smaller cluster stops when one node fails" }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "umbel.name" . }}
+  labels:
+    {{- include "umbel.labels" . | nindent 4 }}
+data:
+  umbel.toml: |
+    {{- include "umbel.config" . | nindent 4 }}
+    expected_nodes = {{ int .Values.replicas }}
