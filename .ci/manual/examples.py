@@ -19,8 +19,8 @@ DEFAULT_SECTIONS = {
     "api": '[api]\nbind = "127.0.0.1:18444"',
     "node": '[node]\ndata_dir = "data"',
 }
-# Long enough for a bootstrap secret.
-EXAMPLE_SECRET = "an-example-secret-of-32-characters"
+# Content of the secret files that examples name. Long enough for a bootstrap secret.
+EXAMPLE_FILE_TEXT = "an-example-secret-of-32-characters"
 
 
 class Validator:
@@ -62,7 +62,7 @@ class Validator:
         for name in re.findall(r'"/etc/umbel/([^"]+)"', text):
             if not (path := self.etc / name).exists():
                 is_policy = path.suffix == ".json"
-                path.write_text((ROOT / "core/src/policy/app.json").read_text() if is_policy else EXAMPLE_SECRET)
+                path.write_text((ROOT / "core/src/policy/app.json").read_text() if is_policy else EXAMPLE_FILE_TEXT)
                 path.chmod(0o600)
         # `config check` binds each port, and a test that runs in parallel may hold the documented one.
         text = re.sub(r'(\bbind = "[^"]*):\d+"', r'\1:0"', text)
