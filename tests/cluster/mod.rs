@@ -12,6 +12,7 @@
 
 mod alerts;
 mod audit;
+mod bootstrap;
 mod broker;
 mod campaign;
 mod catalog;
@@ -19,6 +20,7 @@ mod certificate_policies;
 mod churn;
 mod clocks;
 mod configurations;
+mod deployment;
 mod dev;
 mod diagnostics;
 mod disks;
@@ -34,6 +36,7 @@ mod owner;
 mod partition;
 mod pressure;
 mod quorum_loss;
+mod rebalance;
 mod renewal;
 mod revocation;
 mod roles;

@@ -4,11 +4,14 @@
 //! [`decide()`] turns a [`Command`] into [`Row`]s or rejects it. Ordering, storage, replication and
 //! failure detection happen outside this module.
 
+mod balance;
 mod command;
 mod decide;
+mod formation;
 mod gossip_keys;
 mod join;
 mod map;
+mod names;
 mod node;
 mod recovery;
 mod release;
@@ -17,11 +20,13 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
+pub use balance::{ConnectionCounts, RebalanceStep};
 pub use command::{ClusterCommandError, Command, Decision, Init, Outcome, Request, RequestId};
 pub use decide::decide;
+pub use formation::{Candidate, Formation, FormationStep, SeedStatus, WaitReason};
 pub use map::{
     Assignment, ClusterCa, ClusterId, ClusterIdError, ClusterMap, CompletedRequest, Counters,
-    GossipKey, Identity, Row, Settings, Token, TokenHash, TokenUse,
+    GossipKey, Identity, NameHolder, Row, Settings, Token, TokenHash, TokenUse,
 };
 pub use node::{Addresses, Node, NodeState, Profile, Roles};
 pub use recovery::{RecoveryParams, recover_cluster};
