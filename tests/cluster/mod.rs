@@ -34,6 +34,7 @@ mod owner;
 mod partition;
 mod pressure;
 mod quorum_loss;
+mod removal;
 mod renewal;
 mod revocation;
 mod roles;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use umbel_core::{
-    events::{Event, EventPart, FileId, Filter, MediaFile, MediaLocation, Position},
+    events::{Event, EventPart, FileId, Filter, MediaFile, MediaLocation, Position, Replacement},
     ids::{DeviceId, EventId, ShardId},
     query::Query,
     time::Timestamp,
@@ -14,7 +14,7 @@ use super::{
     owner::EVENTS_MAX,
     rpc::{
         CountEvents, EventCall, EventOperation, EventPage, EventResponse, ListEvents, ListGarbage,
-        Written,
+        ReplaceAttachments, Written,
     },
 };
 use crate::{
@@ -234,6 +234,22 @@ impl EventStore {
                 return Ok(deleted);
             }
         }
+    }
+
+    /// Points attachments of a shard's events to new files, and marks the files that they leave as
+    /// garbage. Returns the new files that an event references.
+    pub async fn replace_attachments(
+        &self,
+        shard: ShardId,
+        replacements: Vec<Replacement>,
+    ) -> Result<Vec<FileId>, Refused> {
+        self.0
+            .0
+            .call(ReplaceAttachments {
+                shard,
+                replacements,
+            })
+            .await
     }
 
     /// Returns those of `files` that an event in the shard references.

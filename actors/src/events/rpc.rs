@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    events::{Event, EventPart, FileId, Filter, MediaFile, MediaLocation, Outcome, Position},
+    events::{
+        Event, EventPart, FileId, Filter, MediaFile, MediaLocation, Outcome, Position, Replacement,
+    },
     ids::{DeviceId, EventId, NodeId, ShardId},
     time::Timestamp,
 };
 
-use super::{owner, queries};
+use super::{owner, queries, writer::Writer};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -24,6 +26,7 @@ requests! {
         List(ListEvents) since V0_2,
         Count(CountEvents) since V0_2,
         Garbage(ListGarbage) since V0_2,
+        Replace(ReplaceAttachments) since V0_3,
     }
 }
 
@@ -156,5 +159,36 @@ impl Rpc for ListGarbage {
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let read = move |shards: &[Arc<Shard>]| queries::garbage(shards, self.place);
         fleet.read_all(&self.shards, read).await
+    }
+}
+
+/// Points attachments to new files. Idempotent. The reply lists the new files that an event now
+/// references.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplaceAttachments {
+    pub shard: ShardId,
+    pub replacements: Vec<Replacement>,
+}
+
+impl Rpc for ReplaceAttachments {
+    type Reply = Vec<FileId>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
+        Box::pin(async {
+            Writer::acquire(&shard)
+                .await?
+                .replace(self.replacements)
+                .await
+        })
+        .await
     }
 }

@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 use umbel_core::{
     events::{
         Attachment, Confidence, EventError, EventPart, FileId, Filter, Limits, MediaFile,
-        MediaLocation, Outcome, Position,
+        MediaLocation, Outcome, Position, Replacement,
     },
     ids::{EventId, NodeId, PersonId, ShardId},
     query::Query,
@@ -16,6 +16,7 @@ use umbel_storage::{ledger::Ledger as _, table::Table};
 
 use super::rpc::{
     CountEvents, EventCall, EventOperation, EventRequest, EventResponse, ListEvents, ListGarbage,
+    ReplaceAttachments,
 };
 use crate::{
     Config, EventPage, EventStore, Written,
@@ -383,4 +384,41 @@ async fn row_and_rpc_encodings_are_stable() {
         all,
         include_str!("events.golden").lines().collect::<Vec<_>>()
     );
+}
+
+#[tokio::test]
+async fn a_replacement_releases_the_old_file_and_applies_only_once() {
+    let world = Fixture::with_devices(fast_config(), &["a"]).await;
+    let (store, a, at) = (world.store(), device("a"), Timestamp::from_millis(1));
+    let [first, second, third] = [1, 2, 3].map(|nonce| picture("e", at, nonce));
+    let [old, new] = [&first, &second].map(|part| part.attachments["i"].file);
+    world.write("a", vec![first.clone()]).await;
+    let before = store.get(&a, &first.id).await.unwrap().unwrap();
+    let with = |part: &EventPart, event| {
+        let attachments = part.attachments.clone();
+        vec![Replacement {
+            event,
+            old,
+            attachments,
+        }]
+    };
+    let shard = store.shard_of(&a);
+    for (part, held) in [
+        (&second, vec![new.id]),
+        (&second, vec![new.id]),
+        (&third, vec![]),
+    ] {
+        let replaced = store.replace_attachments(shard, with(part, before.number));
+        assert_eq!(replaced.await.unwrap(), held);
+    }
+    let after = store.get(&a, &first.id).await.unwrap().unwrap();
+    assert_eq!((&after.known, after.revision), (&second, before.revision));
+    assert_eq!(store.garbage(HERE).await.unwrap()[&shard], [old.id]);
+
+    let (shard, replacements) = (ShardId(4), with(&second, 5));
+    let request = EventRequest::Replace(ReplaceAttachments {
+        shard,
+        replacements,
+    });
+    assert_eq!(hex(&request), "04040105010100010101690102000102030174");
 }

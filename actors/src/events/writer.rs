@@ -4,7 +4,7 @@ use metrics::counter;
 use umbel_core::{
     cluster::Release,
     device::Kind,
-    events::{self, Event, EventPart, FileId, MediaFile, Outcome, Usage},
+    events::{self, Event, EventPart, FileId, MediaFile, Outcome, Replacement, Usage},
     ids::{self, DeviceId},
     time::Timestamp,
 };
@@ -144,6 +144,28 @@ impl<'a> Writer<'a> {
             .map_or(Outcome::Created, |_| Outcome::Merged);
         self.merged.push((before, after));
         Ok(outcome)
+    }
+
+    /// Returns the new files that an event references afterwards. A replacement that would exceed
+    /// the device's quota is skipped.
+    pub(super) async fn replace(mut self, all: Vec<Replacement>) -> Result<Vec<FileId>, Refused> {
+        let (limits, mut files) = (self.shard.common.config.events, Vec::new());
+        for replacement in all {
+            files.extend(replacement.attachments.values().map(|one| one.file.id));
+            let Some(before) = self.batch.event(replacement.event)? else {
+                continue;
+            };
+            let after = replacement.apply(before.clone());
+            let usage = self.batch.usage(&before.device)?;
+            let fits = |usage: Usage| usage.check_quotas(Some(&before), &after, limits).is_ok();
+            if after != before && usage.is_none_or(fits) {
+                self.batch.replace(Some(&before), Some(&after))?;
+                self.commit_if_full().await?;
+            }
+        }
+        self.commit().await?;
+        files.dedup();
+        self.held(files)
     }
 
     /// Deletes events on request, with tombstones for those about a person.

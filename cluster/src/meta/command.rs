@@ -184,6 +184,11 @@ impl Inner {
         {
             return Ok(turn.if_still_leader(refused));
         }
+        if let Command::HandedOver { node, .. } = request.command
+            && let Some(refused) = self.check_handover(&map, node).await
+        {
+            return Ok(turn.if_still_leader(refused));
+        }
         let writes: Result<Vec<_>, _> = decision.rows.iter().map(rows::write).collect();
         let writes = writes.map_err(failed)?;
         turn.propose(writes).await?;

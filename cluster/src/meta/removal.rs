@@ -1,11 +1,11 @@
-//! Safety check for immediate node removal.
+//! Safety checks for node removal.
 
 use std::sync::Arc;
 
 use umbel_core::{
     cluster::{ClusterCommandError, ClusterMap, Decision, NodeState, Release, Row},
     ids::NodeId,
-    placement::groups_needing_node,
+    placement::{groups_needing_node, holds_no_replicas},
 };
 
 use super::{
@@ -15,6 +15,19 @@ use super::{
 };
 
 impl Inner {
+    /// Rejects the last step of a planned removal while a group still counts on the node. The map
+    /// has only the intended members of a group, so this check asks the nodes.
+    pub(super) async fn check_handover(
+        self: &Arc<Self>,
+        map: &ClusterMap,
+        node: NodeId,
+    ) -> Option<MetaResponse> {
+        let observed = observe(self, map, &mut StabilityTracker::default()).await;
+        let state = NodeState::Leaving;
+        let refused = ClusterCommandError::NodeState { node, state };
+        (!holds_no_replicas(map, &observed, node)).then_some(MetaResponse::Decided(Err(refused)))
+    }
+
     /// Rejects the immediate removal of a node that a group needs for its quorum. A removed node
     /// exits and cannot vote, even for its own removal. Returns `None` if the removal is safe.
     ///

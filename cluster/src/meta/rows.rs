@@ -35,6 +35,8 @@ mod kind {
     pub(super) const REQUEST: u8 = 9;
     /// Encryption key for catalog secrets. Not part of the map. Since 0.2.0.
     pub(super) const ENCRYPTION_KEY: u8 = 10;
+    /// Since 0.3.0.
+    pub(super) const DEPARTURE: u8 = 11;
 }
 
 /// A failure to read or decode rows of the meta group.
@@ -74,6 +76,7 @@ pub(super) fn write(row: &Row) -> Result<Write, RowError> {
         Row::Token(hash, value) => put(kind::TOKEN, hash, value.as_ref()),
         Row::GossipKey(id, value) => put(kind::GOSSIP_KEY, &id.to_be_bytes(), value.as_ref()),
         Row::Request(place, value) => put(kind::REQUEST, &place.to_be_bytes(), value.as_ref()),
+        Row::Departure(id, value) => put(kind::DEPARTURE, &id.0.to_be_bytes(), Some(value)),
     }
 }
 
@@ -131,6 +134,10 @@ fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
         kind::REQUEST => {
             let place = u64::from_be_bytes(fixed(kind, name)?);
             Row::Request(place, Some(decode(kind, value)?))
+        },
+        kind::DEPARTURE => {
+            let id = NodeId(u64::from_be_bytes(fixed(kind, name)?));
+            Row::Departure(id, decode(kind, value)?)
         },
         other => return Err(RowError::Kind(other)),
     })

@@ -85,11 +85,12 @@ pub enum Command {
     Undrain {
         node: NodeId,
     },
-    /// Sent by the driver once a draining node owns no shards, or a leaving node holds no replicas.
+    /// Sent by the driver once a draining node owns no shards. Before release 0.3, also once a
+    /// leaving node holds no replicas.
     Drained {
         node: NodeId,
     },
-    /// Removes a node permanently. Its replicas are moved first.
+    /// Removes a node permanently. Its replicas and its data are moved first.
     Remove {
         node: NodeId,
         /// Removes the node even if it holds replicas, for example because it is lost.
@@ -123,6 +124,13 @@ pub enum Command {
     /// Deletes gossip keys that are no longer used for encryption. Sent by the driver since release
     /// 0.2.0.
     ForgetGossipKeys,
+    /// Completes a removal. Sent by the leaving node once other nodes have its data. Since release
+    /// 0.3.
+    HandedOver {
+        node: NodeId,
+        /// The node that has its history.
+        heir: NodeId,
+    },
 }
 
 /// The result of a command.

@@ -5,6 +5,7 @@
 
 use super::{
     command::{ClusterCommandError, Command, Decision, Outcome, Request},
+    departure::Departure,
     gossip_keys, join,
     map::{ClusterMap, CompletedRequest, Counters, Row},
     node::{Addresses, Node, NodeState, Roles, check_text},
@@ -35,7 +36,7 @@ pub fn decide(
     let (mut rows, outcome) = match decide_with_counters(map, &request.command, now, &mut counters)?
     {
         Some(decided) => decided,
-        None => (decide_simple(map, &request.command)?, Outcome::Done),
+        None => (decide_simple(map, &request.command, now)?, Outcome::Done),
     };
     if rows.is_empty() {
         return Ok(Decision { rows, outcome });
@@ -57,7 +58,7 @@ pub fn decide(
     Ok(Decision { rows, outcome })
 }
 
-/// Handles the commands that need a counter or the time. Returns `None` for all others.
+/// Handles the commands that need a counter or have their own outcome. Returns `None` for all others.
 fn decide_with_counters(
     map: &ClusterMap,
     command: &Command,
@@ -88,6 +89,7 @@ fn decide_with_counters(
         | Command::Undrain { .. }
         | Command::Drained { .. }
         | Command::Remove { .. }
+        | Command::HandedOver { .. }
         | Command::Assign { .. }
         | Command::Prefer { .. }
         | Command::Set { .. } => return Ok(None),
@@ -95,7 +97,11 @@ fn decide_with_counters(
 }
 
 /// All other commands.
-fn decide_simple(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, ClusterCommandError> {
+fn decide_simple(
+    map: &ClusterMap,
+    command: &Command,
+    now: Timestamp,
+) -> Result<Vec<Row>, ClusterCommandError> {
     match command {
         Command::Report {
             node,
@@ -115,12 +121,16 @@ fn decide_simple(map: &ClusterMap, command: &Command) -> Result<Vec<Row>, Cluste
             NodeState::Active,
         ),
         Command::Drained { node } if member(map, *node)?.state == NodeState::Leaving => {
+            if map.hands_over_data() {
+                return Ok(Vec::new());
+            }
             mark_removed(map, *node)
         },
         Command::Drained { node } => {
             transition_node(map, *node, &[NodeState::Draining], NodeState::Drained)
         },
-        Command::Remove { node, force } => remove(map, *node, *force),
+        Command::Remove { node, force } => remove(map, *node, *force, now),
+        Command::HandedOver { node, heir } => handed_over(map, *node, *heir, now),
         Command::Assign {
             shard,
             replicas,
@@ -240,22 +250,57 @@ fn drain(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, ClusterCommandError> 
     transition_node(map, id, &[NodeState::Active], NodeState::Draining)
 }
 
-fn remove(map: &ClusterMap, id: NodeId, force: bool) -> Result<Vec<Row>, ClusterCommandError> {
+fn remove(
+    map: &ClusterMap,
+    id: NodeId,
+    force: bool,
+    now: Timestamp,
+) -> Result<Vec<Row>, ClusterCommandError> {
     let node = map
         .nodes
         .get(&id)
         .ok_or(ClusterCommandError::UnknownNode(id))?;
+    let has_to_move = map.hands_over_data() || map.drains_in_place() && holds_replicas(map, id);
     match node.state {
         NodeState::Removed => return Ok(Vec::new()),
         NodeState::Leaving if !force => return Ok(Vec::new()),
-        NodeState::Drained if !force && map.drains_in_place() && holds_replicas(map, id) => {
+        NodeState::Drained if !force && has_to_move => {
             return transition_node(map, id, &[NodeState::Drained], NodeState::Leaving);
         },
         NodeState::Joining | NodeState::Drained | NodeState::Leaving => {},
         NodeState::Active | NodeState::Draining if force => check_can_leave(map, id, node)?,
         NodeState::Active | NodeState::Draining => return Err(state_error(id, node)),
     }
-    mark_removed(map, id)
+    let mut rows = mark_removed(map, id)?;
+    if map.hands_over_data() && node.state != NodeState::Joining {
+        rows.push(Row::Departure(
+            id,
+            Departure {
+                at: now,
+                heir: None,
+            },
+        ));
+    }
+    Ok(rows)
+}
+
+fn handed_over(
+    map: &ClusterMap,
+    id: NodeId,
+    heir: NodeId,
+    now: Timestamp,
+) -> Result<Vec<Row>, ClusterCommandError> {
+    let (node, successor) = (member(map, id)?, member(map, heir)?);
+    if node.state != NodeState::Leaving || holds_replicas(map, id) {
+        return Err(state_error(id, node));
+    }
+    // An heir that is leaving may already have listed the data that it hands over.
+    if !successor.is_active() {
+        return Err(state_error(heir, successor));
+    }
+    let (mut rows, heir) = (mark_removed(map, id)?, Some(heir));
+    rows.push(Row::Departure(id, Departure { at: now, heir }));
+    Ok(rows)
 }
 
 /// Returns whether a node votes in any group. The copy of the map that every node has does not

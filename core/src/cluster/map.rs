@@ -12,6 +12,7 @@ use thiserror::Error;
 
 use super::{
     command::{Outcome, RequestId},
+    departure::Departure,
     node::{Node, NodeState},
     secret::Secret,
 };
@@ -173,6 +174,8 @@ pub enum Row {
     Token(TokenHash, Option<Token>),
     GossipKey(u32, Option<GossipKey>),
     Request(u64, Option<CompletedRequest>),
+    /// Since release 0.3.
+    Departure(NodeId, Departure),
 }
 
 /// The cluster metadata. A node's copy may be slightly stale.
@@ -186,6 +189,8 @@ pub struct ClusterMap {
     pub authority: Option<ClusterCa>,
     /// Includes removed nodes.
     pub nodes: BTreeMap<NodeId, Node>,
+    /// The nodes that were removed since release 0.3, except those that never started.
+    pub departures: BTreeMap<NodeId, Departure>,
     /// Includes the meta group.
     pub shards: BTreeMap<ShardId, Assignment>,
     /// Valid and recently expired join tokens.
@@ -207,6 +212,7 @@ impl ClusterMap {
             Row::Token(hash, token) => put(&mut self.tokens, hash, token),
             Row::GossipKey(id, key) => put(&mut self.gossip_keys, id, key),
             Row::Request(place, request) => put(&mut self.requests, place, request),
+            Row::Departure(id, departure) => put(&mut self.departures, id, Some(departure)),
         }
     }
 
@@ -228,6 +234,8 @@ impl ClusterMap {
         rows.extend(keys.map(|(id, key)| Row::GossipKey(*id, Some(key.clone()))));
         let requests = self.requests.iter();
         rows.extend(requests.map(|(place, kept)| Row::Request(*place, Some(kept.clone()))));
+        let departures = self.departures.iter();
+        rows.extend(departures.map(|(id, departure)| Row::Departure(*id, *departure)));
         rows
     }
 

@@ -6,6 +6,7 @@
 
 mod command;
 mod decide;
+mod departure;
 mod gossip_keys;
 mod join;
 mod map;
@@ -19,6 +20,7 @@ mod tests;
 
 pub use command::{ClusterCommandError, Command, Decision, Init, Outcome, Request, RequestId};
 pub use decide::decide;
+pub use departure::Departure;
 pub use map::{
     Assignment, ClusterCa, ClusterId, ClusterIdError, ClusterMap, CompletedRequest, Counters,
     GossipKey, Identity, Row, Settings, Token, TokenHash, TokenUse,

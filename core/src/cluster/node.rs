@@ -59,7 +59,7 @@ pub enum NodeState {
     Drained,
     /// Permanently removed. The ID is never reused.
     Removed,
-    /// Is moving its replicas to other nodes before removal. Since release 0.2.0.
+    /// Is moving its replicas and its data to other nodes before removal. Since release 0.2.0.
     Leaving,
 }
 

@@ -2,6 +2,7 @@
 
 use super::{
     command::ClusterCommandError,
+    departure::Departure,
     gossip_keys::KEY_BYTES,
     map::{Assignment, ClusterCa, ClusterId, ClusterMap, Counters, GossipKey, Identity, Row},
     node::{Node, NodeState, Roles},
@@ -55,6 +56,7 @@ pub fn recover_cluster(
         }
         Row::Node(*id, node)
     }));
+    rows.extend(lost_nodes(map, new));
     rows.extend(map.shards.iter().map(|(shard, row)| {
         let alone = Assignment {
             replicas: vec![new.node],
@@ -77,4 +79,13 @@ pub fn recover_cluster(
         ..map.counters
     }));
     Ok(rows)
+}
+
+/// Records that the data of the other members is lost.
+fn lost_nodes(map: &ClusterMap, new: &RecoveryParams) -> impl Iterator<Item = Row> {
+    let (at, heir) = (new.now, None);
+    let others = map
+        .members()
+        .filter(|(id, _)| *id != new.node && map.hands_over_data());
+    others.map(move |(id, _)| Row::Departure(id, Departure { at, heir }))
 }

@@ -8,6 +8,7 @@
 mod filter;
 mod media;
 mod part;
+mod replacement;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -24,6 +25,7 @@ pub use media::{Attachment, FileId, MediaFile, MediaLocation};
 pub use part::{
     ATTACHMENTS_MAX, Confidence, DATA_BYTES_MAX, Data, EventError, EventPart, NAME_BYTES_MAX,
 };
+pub use replacement::Replacement;
 pub use usage::Usage;
 
 /// The stream name under which sinks receive events.

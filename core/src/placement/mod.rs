@@ -22,5 +22,7 @@ mod target;
 mod tests;
 
 pub use quorum::groups_needing_node;
-pub use steps::{Limits, Observed, ObservedGroup, ObservedNode, Step, moving, next_steps};
+pub use steps::{
+    Limits, Observed, ObservedGroup, ObservedNode, Step, holds_no_replicas, moving, next_steps,
+};
 pub use target::{REPLICAS, Target, VOTERS_MAX, target};

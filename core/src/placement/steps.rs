@@ -170,6 +170,8 @@ pub fn next_steps(
     for (node, entry) in &map.nodes {
         let is_done = match entry.state {
             NodeState::Draining if kept => owns_nothing(map, observed, *node),
+            // The node completes its own removal.
+            NodeState::Leaving if map.hands_over_data() => false,
             NodeState::Draining | NodeState::Leaving => holds_no_replicas(map, observed, *node),
             NodeState::Joining | NodeState::Active | NodeState::Drained | NodeState::Removed => {
                 false
@@ -213,9 +215,8 @@ fn owns_nothing(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
 }
 
 /// Returns whether a node holds no replica except its copy of the map. For an unreachable node, it
-/// suffices that no group depends on it: it was powered off after the drain, and its disk no longer
-/// matters.
-fn holds_no_replicas(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
+/// suffices that no group depends on it: it was powered off after the drain.
+pub fn holds_no_replicas(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
     let votes = |shard: &ShardId, group: &ObservedGroup| {
         let learns = *shard != ShardId::META && group.learners.contains(&node);
         group.joint || group.voters.contains(&node) || learns

@@ -14,13 +14,14 @@
 //! Start reading at `store.rs`, then `write/table.rs`. Queries are defined in `query.rs` and
 //! executed in `read`.
 //!
-//! This crate deliberately has no knowledge of other nodes or permissions, and no clock of its own.
+//! This crate deliberately has no knowledge of the cluster or of permissions, and no clock of its own.
 
 mod codec;
 mod error;
 mod event;
 mod files;
 mod head;
+mod inherited;
 mod key;
 pub mod metrics;
 mod partition;
@@ -34,6 +35,7 @@ mod write;
 mod tests;
 
 pub use event::{Event, Kind, PresenceSnapshot};
+pub use inherited::{Inherited, Manifest};
 pub use key::KeyRange;
 pub use query::{
     Bucket, Devices, Entry, FirstChange, LimitExceeded, Outage, Position, Query, QueryResult,

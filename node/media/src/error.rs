@@ -20,6 +20,8 @@ pub enum MediaError {
     /// The file that the event references is missing.
     #[error("the file no longer exists")]
     Gone,
+    #[error("node {0} is being removed and stores no new files: send the file to another node")]
+    Leaving(NodeId),
     #[error("media directory: {0}")]
     Io(String),
     #[error("the S3 store: {0}")]

@@ -66,6 +66,10 @@ impl Folder {
         ignore_not_found(fs::remove_file(self.marker(pending)))
     }
 
+    pub(crate) fn has_pending(&self) -> io::Result<bool> {
+        Ok(!entries(&self.0.join("pending"))?.is_empty())
+    }
+
     /// Syncs a file and durably renames it to its final path.
     pub(crate) fn persist(&self, id: FileId, file: &File) -> io::Result<()> {
         file.sync_all()?;

@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -81,6 +81,7 @@ pub(crate) struct Inner {
     opened_at: Timestamp,
     /// Can be negative if files are deleted before [`Media::measure`] has counted them.
     used_bytes: AtomicI64,
+    is_leaving: AtomicBool,
     /// Pending files whose uploader is gone, with the time of abandonment.
     pub(crate) abandoned: Mutex<Vec<(Instant, PendingFile)>>,
 }
@@ -105,6 +106,7 @@ impl Media {
             abandoned: Mutex::new(pending.map(|one| (Instant::now(), one)).collect()),
             opened_at: environment.now(),
             used_bytes: AtomicI64::new(0),
+            is_leaving: AtomicBool::new(false),
             config,
             folder,
             environment,
@@ -145,8 +147,27 @@ impl Media {
     /// Starts an upload for an event of `device`. Both `bytes_max` and the configured limit bound
     /// its size.
     pub async fn upload(&self, device: &DeviceId, bytes_max: u64) -> Result<Upload, MediaError> {
+        let (now, bytes_max) = (
+            self.0.environment.now(),
+            bytes_max.min(self.file_bytes_max()),
+        );
+        self.create(device, now, bytes_max).await
+    }
+
+    /// Starts a copy of another node's file. The copy expires at the same time as the original.
+    pub async fn upload_copy(&self, device: &DeviceId, of: FileId) -> Result<Upload, MediaError> {
+        self.create(device, of.at, u64::MAX).await
+    }
+
+    async fn create(
+        &self,
+        device: &DeviceId,
+        at: Timestamp,
+        bytes_max: u64,
+    ) -> Result<Upload, MediaError> {
+        self.0.check_staying()?;
         let id = FileId {
-            at: self.0.environment.now(),
+            at,
             nonce: rand::random(),
         };
         let pending = PendingFile {
@@ -156,8 +177,25 @@ impl Media {
             },
             shard: ShardId::for_key(device.as_str(), self.0.shards),
         };
-        let (media, bytes_max) = (self.clone(), bytes_max.min(self.file_bytes_max()));
+        let media = self.clone();
         self.blocking(move |_| Upload::create(media, pending, bytes_max))
+            .await
+    }
+
+    /// Rejects or accepts new files. If [`Self::has_pending`] is false afterwards, no event can get
+    /// another reference to a file of this node.
+    pub fn set_leaving(&self, is_leaving: bool) {
+        self.0.is_leaving.store(is_leaving, Ordering::SeqCst);
+    }
+
+    /// Returns whether the outcome of an upload is still unknown.
+    pub async fn has_pending(&self) -> Result<bool, MediaError> {
+        self.blocking(|inner| Ok(inner.folder.has_pending()?)).await
+    }
+
+    /// Returns whether the local disk may have files. It is reliable before [`Self::measure`] ends.
+    pub async fn has_files(&self) -> Result<bool, MediaError> {
+        self.blocking(|inner| Ok(!inner.folder.hours()?.is_empty()))
             .await
     }
 
@@ -252,6 +290,13 @@ impl Inner {
     pub(crate) fn client(&self) -> Result<&Client, MediaError> {
         let unknown = || MediaError::Store("this node has no `media.s3_bucket`".to_owned());
         self.client.as_ref().ok_or_else(unknown)
+    }
+
+    pub(crate) fn check_staying(&self) -> Result<(), MediaError> {
+        if self.is_leaving.load(Ordering::SeqCst) {
+            return Err(MediaError::Leaving(self.me));
+        }
+        Ok(())
     }
 
     /// Reserves quota.

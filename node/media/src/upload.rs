@@ -150,6 +150,8 @@ impl Upload {
             pending: self.pending,
             is_settled: false,
         };
+        // After the marker exists, so that a handover either sees the marker or stops this upload.
+        self.media.0.check_staying()?;
         if self.pending.file.place != MediaLocation::Bucket {
             folder.persist(stored.id(), &self.file)?;
             self.reserved_bytes = 0;

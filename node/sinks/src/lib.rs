@@ -31,4 +31,5 @@ mod webhook;
 
 pub use connection::check;
 pub use host::{BridgePublishError, DecryptedSink, DiskHeadroom, Host};
+pub use queue::handover::Backlog;
 pub use sinks::{SinkDefinition, Sinks};

@@ -1,5 +1,7 @@
 //! The queue of one sink on this node: a write buffer in memory, the spool, and the dead letters.
 
+pub(crate) mod handover;
+
 use std::{
     io,
     path::{Path, PathBuf},

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use ring::rand::{SystemRandom, generate};
@@ -32,7 +33,7 @@ use crate::{
     delivery::Delivery,
     format,
     host::Host,
-    queue::{Queue, Receipt},
+    queue::{Queue, Receipt, handover::Backlog},
     record::{Body, Record, RecordId, StoredDeadLetter, put_message, put_report},
     stats::Stats,
 };
@@ -255,6 +256,40 @@ impl Sinks {
     /// Deletes a sink's dead letters and returns their count.
     pub async fn delete_dead_letters(&self, sink: &Name) -> Result<u64, String> {
         self.queue(sink)?.delete_dead_letters().await
+    }
+
+    /// Returns the oldest records of the first sink that has any, with the sink's name and its
+    /// revision at creation.
+    pub async fn backlog(&self) -> Result<Option<(Name, u64, Backlog)>, String> {
+        let queues: Vec<_> = {
+            let all = self.all.read();
+            let queues = all
+                .iter()
+                .map(|(name, one)| (name.clone(), one.created, Arc::clone(&one.queue)));
+            queues.collect()
+        };
+        for (name, created, queue) in queues {
+            if let Some(backlog) = queue.backlog().await? {
+                return Ok(Some((name, created, backlog)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Stores the records of another node's [`Backlog`] durably.
+    pub async fn accept(
+        &self,
+        (sink, created): (&Name, u64),
+        records: Vec<Bytes>,
+        are_dead_letters: bool,
+    ) -> Result<(), String> {
+        let queue = {
+            let all = self.all.read();
+            let same = all.get(sink).filter(|one| one.created == created);
+            same.map(|one| Arc::clone(&one.queue))
+        };
+        let queue = queue.ok_or("the sink does not run on this node")?;
+        queue.accept(records, are_dead_letters).await
     }
 
     /// Flushes the buffers, lets healthy sinks deliver for up to `patience`, and syncs the rest for

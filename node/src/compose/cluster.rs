@@ -15,8 +15,8 @@ use umbel_core::time::Timestamp;
 use umbel_mqtt::broker::{self, Broker, peers};
 use umbel_services::{
     cluster::{
-        self, ClusterService, ControlPlane, LocalNode, MetaControlPlane, SnapshotReaders,
-        Standalone, UsageLog,
+        self, ClusterService, ControlPlane, HandoverProgress, LocalNode, MetaControlPlane,
+        SnapshotReaders, Standalone, UsageLog,
         peers::{BrokerPeers, FleetHandler, FleetPeers, serve_broker},
     },
     identity::AccessControl,
@@ -246,6 +246,7 @@ impl Cluster {
             started_at: self.started_at,
             cuts: SnapshotReaders::default(),
             usage: UsageLog::default(),
+            handover: HandoverProgress::default(),
             sinks: Arc::clone(&engine.sinks.sinks),
             access: Arc::clone(access),
         }));

@@ -240,6 +240,7 @@ fn start_tasks(
         engine.router.local(),
     ));
     tasks.extend(rollouts::start(&cluster.catalog, &engine.router, clock));
+    tasks.extend(services.cluster.start_handover_tasks());
     tasks.push(services.alerts.start(endpoints.api, endpoints.http));
     tasks
 }

@@ -98,6 +98,10 @@ fn request_wire_format_is_stable() {
             "0d01fb100e00".to_owned(),
         ),
         (Command::ForgetGossipKeys, "0e".to_owned()),
+        (
+            Command::HandedOver { node, heir: node },
+            "0f0202".to_owned(),
+        ),
     ];
     for (command, golden) in commands {
         let id = RequestId(5);

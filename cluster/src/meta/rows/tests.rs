@@ -89,6 +89,10 @@ fn samples() -> Vec<(Row, &'static str)> {
         id: RequestId(6),
         outcome: Outcome::Admitted(NodeId(2)),
     };
+    let departure = umbel_core::cluster::Departure {
+        at: Timestamp::from_millis(5),
+        heir: Some(NodeId(2)),
+    };
     vec![
         (Row::Identity(identity), IDENTITY),
         (Row::Counters(counters), COUNTERS),
@@ -99,6 +103,10 @@ fn samples() -> Vec<(Row, &'static str)> {
         (Row::Token([8; 32], Some(token())), TOKEN),
         (Row::GossipKey(1, Some(key)), GOSSIP_KEY),
         (Row::Request(7, Some(request)), REQUEST),
+        (
+            Row::Departure(NodeId(1), departure),
+            "0b0000000000000001=01050102",
+        ),
     ]
 }
 

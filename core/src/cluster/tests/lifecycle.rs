@@ -85,11 +85,59 @@ fn a_drained_node_keeps_its_replicas_until_removal() {
     ] {
         cluster.submit(command).expect("leaves");
     }
+    let (node, heir) = (second, NodeId(1));
+    let handed_over = || Command::HandedOver { node, heir };
+    cluster.submit(handed_over()).expect_err("it has a replica");
     cluster.submit(assign(vec![NodeId(1)], 2)).expect("moved");
     cluster
         .submit(Command::Drained { node: second })
-        .expect("holds nothing");
+        .expect("a late report of the driver");
+    assert_eq!(state(&cluster), NodeState::Leaving);
+    cluster.submit(handed_over()).expect("holds nothing");
     assert_eq!(state(&cluster), NodeState::Removed);
+}
+
+#[test]
+fn history_passes_from_heir_to_heir_until_one_is_removed_by_force() {
+    let (mut cluster, second) = upgraded_cluster();
+    let [third, fourth] = [3, 4].map(|id| {
+        let node = cluster.0.nodes[&second].clone();
+        cluster.0.apply(Row::Node(NodeId(id), node));
+        NodeId(id)
+    });
+    for node in [second, third] {
+        let force = false;
+        for command in [
+            Command::Drain { node },
+            Command::Drained { node },
+            Command::Remove { node, force },
+        ] {
+            cluster.submit(command).expect("leaves");
+        }
+    }
+    let hand_over = |node, heir| Command::HandedOver { node, heir };
+    let refused = cluster.submit(hand_over(second, third));
+    refused.expect_err("the heir is leaving too");
+    assert_eq!(cluster.0.history_holder(second), Some(second));
+
+    let node = third;
+    cluster.submit(Command::Undrain { node }).expect("stays");
+    for command in [
+        hand_over(second, third),
+        Command::Drain { node },
+        Command::Drained { node },
+        Command::Remove { node, force: false },
+        hand_over(third, fourth),
+    ] {
+        cluster.submit(command).expect("hands over");
+    }
+    assert_eq!(cluster.0.history_holder(second), Some(fourth));
+    let (node, force) = (fourth, true);
+    cluster
+        .submit(Command::Remove { node, force })
+        .expect("lost");
+    let holders = [second, third, fourth].map(|node| cluster.0.history_holder(node));
+    assert_eq!(holders, [None; 3]);
 }
 
 #[test]

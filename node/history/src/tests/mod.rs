@@ -2,6 +2,7 @@
 //! are mocked.
 
 mod faults;
+mod inherited;
 mod presence;
 mod samples;
 

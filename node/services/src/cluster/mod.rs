@@ -1,8 +1,10 @@
 //! Cluster-wide operator requests. Any node serves them by scatter-gather.
 
 mod control_plane;
+pub(crate) mod handover;
 mod model;
 pub mod peers;
+pub(crate) mod removal;
 mod report;
 pub(crate) mod rpc;
 mod service;
@@ -13,7 +15,9 @@ mod views;
 
 pub use self::{
     control_plane::{ControlPlane, MetaControlPlane},
+    handover::HandoverProgress,
     model::{BackupStream, Cluster, Node, NodeState, Nodes, OperatorError, Shards, Token},
+    removal::LOCAL_DATA,
     report::format_clock_offset,
     rpc::serve,
     service::{ClusterService, LocalNode},

@@ -63,6 +63,10 @@ pub struct Node {
     pub draining: bool,
     /// Whether the drain has moved all shards off the node.
     pub drained: bool,
+    /// Present while the node is being removed and cannot hand over its data: the cause. The node keeps retrying.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub removal_blocked: Option<String>,
     /// The address at which other nodes reach this node.
     pub address: Option<String>,
     /// Failure domain.

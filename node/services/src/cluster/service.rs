@@ -26,6 +26,7 @@ use umbel_storage::{Ledger as _, nodes::Nodes};
 
 use super::{
     control_plane::ControlPlane,
+    handover::HandoverProgress,
     model::{BackupStream, Cluster, Node, OperatorError, Shard, Token},
     report::{NodeReport, ReplicaReport, describe_clock_skew, describe_disk_problems},
     rpc::NodeRpc,
@@ -68,6 +69,7 @@ pub struct LocalNode {
     pub started_at: Timestamp,
     pub cuts: SnapshotReaders,
     pub usage: UsageLog,
+    pub handover: HandoverProgress,
     pub sinks: Arc<umbel_sinks::Sinks>,
     pub access: Arc<AccessControl>,
 }
@@ -197,7 +199,11 @@ impl ClusterService {
     }
 
     pub fn nodes(&self) -> BoxFuture<'_, Vec<Node>> {
-        Box::pin(async { self.observe_cluster().await.nodes() })
+        Box::pin(async {
+            let mut nodes = self.observe_cluster().await.nodes();
+            self.add_handover_status(&mut nodes).await;
+            nodes
+        })
     }
 
     /// The newest `limit` usage samples of every node.
@@ -221,14 +227,6 @@ impl ClusterService {
         } else {
             Command::Undrain { node }
         })
-    }
-
-    /// Removes a node permanently.
-    pub fn remove(&self, node: u64, force: bool) -> BoxFuture<'_, Result<(), OperatorError>> {
-        let node = NodeId(node);
-        self.0
-            .control_plane
-            .command(Command::Remove { node, force })
     }
 
     /// Transfers the ownership of a shard.

@@ -20,7 +20,7 @@ use super::{
 /// Lag in log entries above which a replica is far behind. A batch or two is normal under load.
 const LAG_MAX: u64 = 1000;
 /// Status text of a node that is being removed.
-const LEAVING_MESSAGE: &str = "its replicas move to other nodes, then it is removed";
+const LEAVING_MESSAGE: &str = "its replicas and its data move to other nodes, then it is removed";
 
 /// Observed cluster state at one point in time.
 pub(super) struct ClusterObservation {
@@ -103,6 +103,7 @@ impl ClusterObservation {
                 Stage::Draining | Stage::Drained | Stage::Leaving
             ),
             drained: matches!(node.state, Stage::Drained | Stage::Leaving),
+            removal_blocked: None,
             address: (address.port() != 0).then(|| address.to_string()),
             zone: profile.zone.clone(),
             roles: roles.split(',').map(str::to_owned).collect(),

@@ -36,7 +36,7 @@ pub struct MediaSettings {
 #[derive(Clone)]
 pub struct LocalMedia {
     pub files: Media,
-    router: FleetRouter,
+    pub(super) router: FleetRouter,
     nodes: Arc<dyn Nodes>,
     collecting: Arc<Mutex<()>>,
 }

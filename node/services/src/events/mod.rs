@@ -1,6 +1,7 @@
 //! Device events with their media. A file is written before the row that references it, and can be
 //! read through any node.
 
+pub(crate) mod handover;
 mod ingest;
 mod media;
 pub(crate) mod peers;
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
 use umbel_actors::{EventStore, Refused};
 use umbel_core::{
-    events::{Attachment, EventPart, MediaFile, Outcome},
+    events::{Attachment, EventPart, FileId, MediaFile, Outcome},
     ids::{DeviceId, NodeId},
 };
 use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, StoredFile};
@@ -62,11 +63,7 @@ impl EventService {
         }
         let written = self.store.write(device, whole).await?;
         if let Some(written) = &written {
-            let settle = |stored: StoredFile| {
-                let is_held = written.held.contains(&stored.id());
-                stored.resolve(is_held)
-            };
-            join_all(files.into_iter().map(settle).collect::<Vec<_>>()).await;
+            resolve(files, &written.held).await;
         }
         Ok(written.map(|written| written.outcomes))
     }
@@ -105,6 +102,15 @@ impl EventService {
     }
 }
 
+/// Keeps the files that are `held`, and deletes the others.
+async fn resolve(files: Vec<StoredFile>, held: &[FileId]) {
+    let resolve = |stored: StoredFile| {
+        let is_held = held.contains(&stored.id());
+        stored.resolve(is_held)
+    };
+    join_all(files.into_iter().map(resolve).collect::<Vec<_>>()).await;
+}
+
 impl From<MediaError> for ServiceError {
     fn from(error: MediaError) -> Self {
         let kind = match &error {
@@ -113,6 +119,7 @@ impl From<MediaError> for ServiceError {
             // Not 400, which senders treat as permanent.
             MediaError::Incomplete => Kind::RequestTimeout,
             MediaError::Away(_) => Kind::NoQuorum,
+            MediaError::Leaving(_) => Kind::Stopping,
             MediaError::Gone => Kind::NotFound,
             MediaError::Store(_) => Kind::Overloaded,
             MediaError::Io(_) => {

@@ -12,6 +12,7 @@ use umbel_core::{
 };
 use umbel_media::{Media, MediaError};
 
+use super::handover::AdoptFiles;
 use crate::cluster::{
     ClusterService,
     rpc::{NodeRpc, requests},
@@ -68,6 +69,7 @@ requests! {
     enum MediaRequest -> MediaResponse {
         Read(ReadMedia) since V0_2,
         Collect(CollectMedia) since V0_2,
+        Adopt(AdoptFiles) since V0_3,
     }
 }
 
@@ -77,6 +79,7 @@ responses! {
         Chunk(Bytes),
         Gone,
         Collected(()),
+        Adopted(u64),
     }
 }
 
@@ -89,7 +92,7 @@ impl Variant<MediaResponse> for Option<Bytes> {
         match response {
             MediaResponse::Chunk(chunk) => Some(Some(chunk)),
             MediaResponse::Gone => Some(None),
-            MediaResponse::Collected(()) => None,
+            MediaResponse::Collected(()) | MediaResponse::Adopted(_) => None,
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Node-local history: records fleet reports and events, and serves queries from other nodes.
 
+pub(crate) mod handover;
+pub(crate) mod inherited;
 pub mod presence;
 mod recorder;
 pub(crate) mod service;
@@ -9,7 +11,7 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 use umbel_actors::{LocalFleet, ports::Clock};
 use umbel_core::time::Timestamp;
-use umbel_history::{Environment, History, Query, QueryResult};
+use umbel_history::{Environment, History, Inherited, Query, QueryResult};
 use umbel_storage::space::{Probe, file_system_probe};
 
 use self::recorder::Recorder;
@@ -24,6 +26,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct LocalHistory {
     store: Option<Arc<History>>,
+    inherited: Option<Arc<Inherited>>,
     readers: Arc<Semaphore>,
 }
 
@@ -36,6 +39,7 @@ impl LocalHistory {
         fleet: &LocalFleet,
         clock: &Arc<dyn Clock>,
     ) -> io::Result<Self> {
+        let mut inherited = None;
         let store = settings.map(|history| {
             let machine = SystemEnvironment {
                 clock: Arc::clone(clock),
@@ -45,7 +49,9 @@ impl LocalHistory {
                     file_system_probe(data_dir),
                 ],
             };
-            History::start(history, Arc::new(machine)).map(Arc::new)
+            let others = Inherited::new(history.clone(), Arc::new(machine));
+            let environment = inherited.insert(Arc::new(others)).environment();
+            History::start(history, environment).map(Arc::new)
         });
         let store = store.transpose()?;
         if let Some(store) = &store {
@@ -55,6 +61,7 @@ impl LocalHistory {
         }
         Ok(Self {
             store,
+            inherited,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         })
     }

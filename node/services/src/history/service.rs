@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::ids::NodeId;
@@ -114,12 +115,21 @@ impl HistoryService {
         // A gateway-only node has no history, so it does not count as missing.
         let has_history = |node: &NodeId| {
             let known = map.nodes.get(node);
-            known.is_none_or(|known| known.profile.roles.shards)
+            known.is_none_or(|known| known.is_member() && known.profile.roles.shards)
         };
         let peers = self.cluster.peer_ids().into_iter();
-        let nodes = peers.filter(has_history).chain([me]).collect();
+        let own = Some(me).filter(|me| !map.is_removed(*me));
+        let nodes = peers.filter(has_history).chain(own).collect();
         let request = QueryHistory(Box::new(query.clone()));
-        let replies = self.cluster.call_nodes(nodes, request, RPC_TIMEOUT).await;
+        let replies = self.cluster.call_nodes(nodes, request, RPC_TIMEOUT);
+        let inherited = self.cluster.query_inherited(&map, &query, RPC_TIMEOUT);
+        let (mut replies, inherited) = join(replies, inherited).await;
+        for (holder, answer) in inherited {
+            match answer {
+                Some(answer) => replies.by_node.push((holder, answer)),
+                None => replies.missing.push(holder),
+            }
+        }
         let mut all = Gathered::default();
         all.missing.extend(replies.missing);
         // Timeline pagination needs the same order on every node.

@@ -1,5 +1,6 @@
 //! Cluster-wide view of sinks. Each node has its own spool and dead letters.
 
+pub(crate) mod handover;
 pub(crate) mod rpc;
 mod runner;
 

@@ -9,6 +9,7 @@ use umbel_core::{
     sinks::{DeadLetter, Status},
 };
 
+use super::handover::AcceptRecords;
 use crate::cluster::{
     ClusterService,
     rpc::{NodeRpc, requests},
@@ -20,6 +21,7 @@ requests! {
         DeadLetters(ListDeadLetters) since V0_2,
         Retry(RetryDeadLetters) since V0_2,
         Delete(DeleteDeadLetters) since V0_2,
+        Accept(AcceptRecords) since V0_3,
     }
 }
 

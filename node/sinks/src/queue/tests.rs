@@ -118,3 +118,43 @@ async fn a_failing_or_slow_disk_does_not_block_publishers() {
     let taken = (0..20).filter(|_| push(1 << 20)).count();
     assert_eq!((taken, queue.stats.status().dropped), (16, 7));
 }
+
+#[tokio::test]
+async fn a_handover_moves_records_and_dead_letters_and_stops_at_a_full_spool() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [(_, source), (_, heir)] = dirs.each_ref().map(|dir| queue(dir.path()));
+    write(&source, 61).await;
+    write(&heir, 60).await;
+    let mut first = source.read(1, 1).await.unwrap();
+    let letter = StoredDeadLetter {
+        at: Timestamp::default(),
+        reason: "rejected".to_owned(),
+        record: first.records.remove(0),
+    };
+    source
+        .commit(first.end, vec![letter.clone()])
+        .await
+        .unwrap();
+    let hand_over = async || {
+        while let Some(backlog) = source.backlog().await? {
+            heir.accept(backlog.records.clone(), backlog.are_dead_letters)
+                .await?;
+            backlog.remove().await?;
+        }
+        Ok::<_, String>(())
+    };
+    let counts = || [&source, &heir].map(|queue| queue.stats.status());
+
+    assert!(hand_over().await.unwrap_err().contains("spool is full"));
+    let [left, taken] = counts();
+    assert_eq!((left.waiting + taken.waiting, taken.dropped), (120, 0));
+
+    heir.set_limits(SpoolLimits {
+        bytes_max: 2 << 20,
+        ..LIMITS
+    });
+    hand_over().await.unwrap();
+    let counts = counts().map(|status| (status.waiting, status.dead_letters));
+    assert_eq!(counts, [(0, 0), (120, 1)]);
+    assert_eq!(heir.dead_letters(9).await.unwrap(), [letter]);
+}

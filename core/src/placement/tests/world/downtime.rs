@@ -48,7 +48,7 @@ fn replicas_without_a_replacement_stay() {
 
 /// An operator drains the node, powers it off and removes it.
 #[test]
-fn a_powered_off_drained_node_is_removed_after_its_replicas_move() {
+fn a_powered_off_leaving_node_loses_its_replicas_but_stays_a_member_with_its_data() {
     for (nodes, copies) in [(3, 2), (4, 3)] {
         let mut world = upgraded_cluster(12, nodes);
         let leaver = NodeId(2);
@@ -63,7 +63,10 @@ fn a_powered_off_drained_node_is_removed_after_its_replicas_move() {
         apply_command(&mut world.map, remove);
         assert_eq!(world.map.nodes[&leaver].state, NodeState::Leaving);
         world.settle(|| 3, 0);
-        assert_eq!(world.map.nodes[&leaver].state, NodeState::Removed);
+        assert_eq!(world.map.nodes[&leaver].state, NodeState::Leaving);
+        let (node, force) = (leaver, true);
+        apply_command(&mut world.map, Command::Remove { node, force });
+        world.settle(|| 3, 0);
         for (shard, group) in &world.groups {
             assert_eq!(group.old.len(), copies, "{shard}");
             assert!(!group.includes(leaver), "{shard}");

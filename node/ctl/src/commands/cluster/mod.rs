@@ -15,7 +15,7 @@ use super::{
     args::{ReplaceAfter, replace_after, span},
     client::{Client, Method},
     failure::CommandError,
-    show::Style,
+    show::{Style, items},
     stderr_output, stdout_output,
 };
 use crate::progress::Progress;
@@ -24,6 +24,11 @@ use crate::progress::Progress;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum wait for a drain. The drain continues after the command exits.
 const DRAIN_TIMEOUT: Duration = Duration::from_hours(1);
+/// Time after which `--wait` reports a blocked removal. It outlasts a failover or a restart.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
+/// The data that a forced removal loses.
+const LOCAL_DATA: &str =
+    "its history, the attachments on its disk, its undelivered sink records and its dead letters";
 
 /// Subcommands of `umbel ctl node`.
 #[derive(Clone, Debug, Subcommand)]
@@ -45,7 +50,7 @@ pub struct NodeFilter {
 /// Changes of a node's membership.
 #[derive(Clone, Debug, Subcommand)]
 pub enum NodeChange {
-    /// Move shard ownership and clients off a node before a long stop or removal. The node keeps its replicas. A restart needs no
+    /// Move shard ownership and clients off a node before a long stop or removal. The node keeps its replicas and its data. A restart needs no
     /// drain: SIGTERM hands everything over within seconds.
     Drain {
         /// Node ID.
@@ -59,12 +64,13 @@ pub enum NodeChange {
         /// Node ID.
         node: u64,
     },
-    /// Permanently remove a drained node from the cluster. Its replicas move to other nodes first. The node cannot rejoin with
-    /// the same ID.
+    /// Permanently remove a drained node from the cluster. Its replicas, history, attachments, undelivered sink records and dead
+    /// letters move to other nodes first, so the node must be running. It cannot rejoin with the same ID.
     Remove {
         /// Node ID.
         node: u64,
-        /// Remove a lost node immediately. Its shards rely on their remaining replicas.
+        /// Remove a lost node immediately. Its shards rely on their remaining replicas. Its history, the attachments on its
+        /// disk, its undelivered sink records and its dead letters are lost.
         #[arg(long)]
         force: bool,
         /// Wait until the node is removed.
@@ -230,24 +236,29 @@ async fn remove(
             .as_ref()
             .is_some_and(|found| found["is_me"] == true);
     change_node(client, node, "remove", json!({ "force": force })).await?;
+    let lost = if force {
+        format!("Data that only node {node} stored is lost: {LOCAL_DATA}.\n")
+    } else {
+        String::new()
+    };
     if wait {
         match wait_for_node(client, node, |found| found.is_none()).await {
             Err(CommandError::NoResponse { .. }) if answers => {
                 return Ok(stderr_output(format!(
-                    "node {node}, which received the request, is removed and has exited; run `umbel ctl node list` against another node\n"
+                    "node {node}, which received the request, is removed and has exited; run `umbel ctl node list` against another node\n{lost}"
                 )));
             },
             watched => watched?,
         }
-    } else if find_node(client, node).await.ok().flatten().is_some() {
+    } else if !force && find_node(client, node).await.ok().flatten().is_some() {
         return Ok(stderr_output(format!(
-            "the replicas of node {node} move to other nodes, then it is removed and exits (exit \
+            "the data and the replicas of node {node} move to other nodes, then it is removed and exits (exit \
              code 3); `umbel ctl node list --watch` shows the progress\n"
         )));
     }
     Ok(stderr_output(format!(
         "node {node} is removed from the cluster, and its ID is never reused. If it runs, it \
-         exits (exit code 3).\nTo use its machine again, empty its data folder and let it join \
+         exits (exit code 3).\n{lost}To use its machine again, empty its data folder and let it join \
          with a new token.\n"
     )))
 }
@@ -286,6 +297,7 @@ async fn wait_for_node(
     is_done: impl Fn(Option<&Value>) -> bool,
 ) -> Result<(), CommandError> {
     let (began, mut progress) = (Instant::now(), Progress::start());
+    let mut unblocked_at = began;
     loop {
         let found = find_node(client, node).await?;
         if is_done(found.as_ref()) {
@@ -299,6 +311,20 @@ async fn wait_for_node(
                 detail,
             });
         }
+        match found.get("removal_blocked").and_then(Value::as_str) {
+            None => unblocked_at = Instant::now(),
+            Some(why) if unblocked_at.elapsed() > BLOCKED_TIMEOUT => {
+                let detail = format!(
+                    "the removal is blocked: {why}. It continues once the cause is fixed. `umbel ctl node undrain {node}` cancels \
+                     it, and `umbel ctl node remove {node} --force` loses what remains of {LOCAL_DATA}"
+                );
+                return Err(CommandError::Refused {
+                    status: 409,
+                    detail,
+                });
+            },
+            Some(_) => {},
+        }
         if began.elapsed() > DRAIN_TIMEOUT {
             let detail =
                 format!("node {node} is not done yet; the operation continues in the background");
@@ -309,9 +335,14 @@ async fn wait_for_node(
         }
         let [shards, replicas, clients] = ["owned", "copies", "connections"]
             .map(|field| found.get(field).unwrap_or(&Value::Null));
-        progress.update(format_args!(
-            "node {node} has {shards} shards, {replicas} replicas and {clients} clients"
-        ));
+        // The data moves after the replicas, and the last reason describes that.
+        let handover = items(&found, "why").last().and_then(Value::as_str);
+        match handover.filter(|_| *replicas == 0 && *clients == 0) {
+            Some(handover) => progress.update(format_args!("node {node}: {handover}")),
+            None => progress.update(format_args!(
+                "node {node} has {shards} shards, {replicas} replicas and {clients} clients"
+            )),
+        }
         sleep(POLL_INTERVAL).await;
     }
 }

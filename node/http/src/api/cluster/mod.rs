@@ -17,7 +17,7 @@ use axum::{
 use serde::Deserialize;
 use umbel_core::json::Json as Value;
 use umbel_services::{
-    cluster::{Cluster, Nodes, OperatorError, Shards, Token},
+    cluster::{Cluster, LOCAL_DATA, Nodes, OperatorError, Shards, Token},
     users::Secret,
 };
 use utoipa::ToSchema;
@@ -85,7 +85,8 @@ pub(super) struct Plain {}
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Removal {
-    /// Remove a lost node immediately. Its shards then rely on their remaining replicas.
+    /// Remove a lost node immediately. Its shards then rely on their remaining replicas. Its history, the attachments on its
+    /// disk, its undelivered sink records and its dead letters are lost.
     #[serde(default)]
     force: bool,
 }
@@ -184,7 +185,7 @@ pub(super) async fn shards(State(context): State<Context>) -> Json<Shards> {
 
 /// Drain a node.
 ///
-/// Moves shard ownership and then clients to other nodes. The node keeps its replicas. The drain runs in the background, and the
+/// Moves shard ownership and then clients to other nodes. The node keeps its replicas and its data. The drain runs in the background, and the
 /// node's state shows the progress. A restart needs no drain, because a node hands everything over on SIGTERM.
 #[umbel_macros::route(
     post,
@@ -240,7 +241,9 @@ async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<St
 
 /// Remove a drained node permanently.
 ///
-/// The node stays in the list until its replicas have moved to other nodes.
+/// The node stays in the list until its replicas, history, attachments, undelivered sink records and dead letters have moved to
+/// other nodes. Its `why` shows the progress. If the node cannot hand them over, for example because it is down, the response is
+/// 409.
 #[umbel_macros::route(
     post,
     path = "/api/v1/cluster/nodes/{node}/remove",
@@ -251,16 +254,25 @@ async fn set_draining(context: &Context, node: u64, draining: bool) -> Result<St
     tag = "cluster",
     params(NodePath),
     request_body = Removal,
-    responses((status = 204, description = "The node was removed, or will be after its replicas have moved"), ChangeErrors)
+    responses(
+        (
+            status = 204,
+            description = "The node was removed, or will be after its replicas and its data have moved",
+            headers(("Umbel-Data-Lost" = String, description = "After a forced removal: the data of the node that is lost"))
+        ),
+        ChangeErrors
+    )
 )]
 pub(super) async fn remove(
     State(context): State<Context>,
     PathParams(NodePath { node }): PathParams<NodePath>,
     JsonBody(Removal { force }): JsonBody<Removal>,
-) -> Result<AuditedResponse, Problem> {
-    context.services.cluster.remove(node, force).await?;
-    tracing::info!(peer = node, force, "an operator removed a node");
-    Ok(changed(Change::field("force", Value::Bool(force))))
+) -> Result<Response, Problem> {
+    let is_lost = context.services.cluster.remove(node, force).await?;
+    let lost = is_lost.then_some(LOCAL_DATA);
+    tracing::info!(peer = node, force, lost, "an operator removed a node");
+    let header = lost.map(|lost| [("umbel-data-lost", lost)]);
+    Ok((header, changed(Change::field("force", Value::Bool(force)))).into_response())
 }
 
 /// Transfer the ownership of a shard to another replica.

@@ -103,6 +103,7 @@ async fn start(policy: Policy) -> TestNode {
         started_at: NOW,
         cuts: SnapshotReaders::default(),
         usage: UsageLog::default(),
+        handover: umbel_services::cluster::HandoverProgress::default(),
         sinks: Arc::clone(&sinks.sinks),
         shards,
         broker,

@@ -15,6 +15,7 @@ use crate::{
         SendDirect,
     },
     cluster::{
+        handover::{GetHandover, HandoverStatus},
         report::NodeReport,
         service::{FindCertificateClients, GetReport},
         snapshot_readers::{
@@ -24,7 +25,10 @@ use crate::{
     },
     events::peers::{MediaRequest, MediaResponse},
     feed::peers::{EventBatch, PollFeed},
-    history::service::QueryHistory,
+    history::{
+        inherited::{InheritedRequest, InheritedResponse},
+        service::QueryHistory,
+    },
     sinks::rpc::{SinkRequest, SinkResponse},
 };
 
@@ -48,6 +52,8 @@ requests! {
         History(QueryHistory) since V0_2,
         Media(MediaRequest) since V0_2,
         Usage(GetUsage) since V0_3,
+        Handover(GetHandover) since V0_3,
+        Inherited(InheritedRequest) since V0_3,
     }
 }
 
@@ -69,5 +75,7 @@ responses! {
         History(Box<umbel_history::QueryResult>),
         Media(MediaResponse),
         Usage(Vec<(Timestamp, Usage)>),
+        Handover(HandoverStatus),
+        Inherited(InheritedResponse),
     }
 }

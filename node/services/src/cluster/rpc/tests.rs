@@ -496,3 +496,65 @@ fn usage_encoding_is_stable() {
         &format!("0e0106{two}010101020103010401050106{zero}00{two}"),
     );
 }
+
+#[test]
+fn handover_encoding_is_stable() {
+    use umbel_core::events::{FileId, MediaFile, MediaLocation, Replacement};
+
+    use crate::{
+        cluster::handover::{GetHandover, HandoverStatus},
+        events::handover::AdoptFiles,
+        history::inherited::{InheritedRequest, InheritedResponse, SealCopy, WriteCopy},
+        sinks::handover::AcceptRecords,
+    };
+
+    assert_encoding(&NodeRequest::Handover(GetHandover), "12");
+    let status = HandoverStatus {
+        is_leaving: true,
+        progress: Some("a".to_owned()),
+        error: None,
+    };
+    assert_encoding(&NodeResponse::Handover(status), "0f0101016100");
+    let (origin, path) = (NodeId(2), "a".to_owned());
+    let files = [(path.clone(), 5)].into();
+    let write = WriteCopy {
+        origin,
+        path,
+        offset: 3,
+        chunk: "b".into(),
+        bytes_left: 4,
+    };
+    assert_encoding(
+        &NodeRequest::Inherited(InheritedRequest::Write(write)),
+        "130102016103016204",
+    );
+    let seal = InheritedRequest::Seal(SealCopy { origin, files });
+    assert_encoding(&NodeRequest::Inherited(seal), "13020201016105");
+    assert_encoding(
+        &NodeResponse::Inherited(InheritedResponse::Done(())),
+        "1001",
+    );
+    let accept = AcceptRecords {
+        sink: "s".parse().expect("a name"),
+        created: 2,
+        records: vec!["b".into()],
+        are_dead_letters: true,
+    };
+    assert_encoding(
+        &NodeRequest::Sinks(SinkRequest::Accept(accept)),
+        "0e0401730201016201",
+    );
+    let (id, place) = (FileId { at: NOW, nonce: 2 }, MediaLocation::Node(NodeId(3)));
+    let file = Replacement {
+        event: 5,
+        old: MediaFile { id, place },
+        attachments: [].into(),
+    };
+    let files = vec![(client().as_device().expect("a device ID"), file)];
+    let adopt = MediaRequest::Adopt(AdoptFiles {
+        shard: ShardId(4),
+        files,
+    });
+    assert_encoding(&NodeRequest::Media(adopt), "100204010161050602000300");
+    assert_encoding(&NodeResponse::Media(MediaResponse::Adopted(7)), "0d0307");
+}

@@ -1,0 +1,32 @@
+//! What happened to the data that only a removed node stored. Since release 0.3.
+
+use serde::{Deserialize, Serialize};
+
+use super::{map::ClusterMap, release::Release};
+use crate::{ids::NodeId, time::Timestamp};
+
+/// The record of a node's removal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departure {
+    pub at: Timestamp,
+    /// The node that received its history. `None` after a forced removal, which loses the data.
+    pub heir: Option<NodeId>,
+}
+
+impl ClusterMap {
+    /// Returns whether a leaving node stays a member until it has handed over its data.
+    pub fn hands_over_data(&self) -> bool {
+        self.oldest_release() >= Release::V0_3
+    }
+
+    /// Returns the member that stores the history that `origin` recorded, or `None` if that history
+    /// is lost.
+    pub fn history_holder(&self, origin: NodeId) -> Option<NodeId> {
+        let mut node = origin;
+        // An heir is removed later than its predecessor, so the chain has no cycle.
+        while self.is_removed(node) {
+            node = self.departures.get(&node)?.heir?;
+        }
+        Some(node)
+    }
+}

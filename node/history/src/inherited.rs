@@ -1,0 +1,226 @@
+//! Histories that other nodes recorded, and the copying of a history between nodes.
+//!
+//! An inherited history is a complete store in `inherited/ORIGIN`, so nothing is merged or encoded
+//! again. It gets no new records, and retention empties it.
+//!
+//! A store has no clean shutdown. Any copy of its files is therefore valid, provided that no file
+//! changed while it was made. All calls block.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File, OpenOptions},
+    io::{self, Read as _, Seek as _},
+    os::unix::fs::FileExt as _,
+    path::PathBuf,
+    sync::Arc,
+    time::SystemTime,
+};
+
+use parking_lot::Mutex;
+use umbel_core::time::Timestamp;
+
+use crate::{
+    Config, Environment, History,
+    files::{Folder, Part},
+};
+
+const INHERITED: &str = "inherited";
+
+/// The size and the modification time of each file of a store, by relative path.
+pub type Manifest = BTreeMap<String, (u64, SystemTime)>;
+
+/// The inherited histories of a node, by the ID of the node that recorded them. Where an origin is
+/// optional, `None` selects the node's own history.
+pub struct Inherited {
+    config: Config,
+    environment: Arc<PausableClock>,
+    open: Mutex<BTreeMap<u64, Arc<History>>>,
+}
+
+struct PausableClock {
+    inner: Arc<dyn Environment>,
+    paused_at: Mutex<Option<Timestamp>>,
+}
+
+impl Environment for PausableClock {
+    fn now(&self) -> Timestamp {
+        let paused_at = *self.paused_at.lock();
+        paused_at.unwrap_or_else(|| self.inner.now())
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.inner.free_bytes()
+    }
+}
+
+impl Inherited {
+    /// `config` is that of the node's own history.
+    pub fn new(config: Config, inner: Arc<dyn Environment>) -> Self {
+        let paused_at = Mutex::default();
+        Self {
+            config,
+            environment: Arc::new(PausableClock { inner, paused_at }),
+            open: Mutex::default(),
+        }
+    }
+
+    /// The environment for the node's own history, so that [`Self::pause`] covers it too.
+    pub fn environment(&self) -> Arc<dyn Environment> {
+        Arc::clone(&self.environment) as _
+    }
+
+    /// Stops or restarts the clock of all stores. With a stopped clock, no flush, rollup or expiry
+    /// becomes due, so files change only for new records. Queries continue.
+    pub fn pause(&self, is_paused: bool) {
+        let now = self.environment.now();
+        *self.environment.paused_at.lock() = is_paused.then_some(now);
+    }
+
+    /// Lists the histories on this disk, including incomplete copies.
+    pub fn origins(&self) -> io::Result<Vec<u64>> {
+        let entries = match fs::read_dir(self.config.folder.join(INHERITED)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?.collect::<Result<Vec<_>, _>>()?,
+        };
+        let origin = |entry: &fs::DirEntry| entry.file_name().to_str()?.parse().ok();
+        Ok(entries.iter().filter_map(origin).collect())
+    }
+
+    /// Starts the store of a complete copy, unless it is running. `None` if it has no files.
+    pub fn open(&self, origin: u64) -> io::Result<Option<Arc<History>>> {
+        let (mut open, folder) = (self.open.lock(), self.root(Some(origin)));
+        if !open.contains_key(&origin) && folder.try_exists()? {
+            let config = Config {
+                folder,
+                ..self.config.clone()
+            };
+            open.insert(
+                origin,
+                Arc::new(History::start(config, self.environment())?),
+            );
+        }
+        Ok(open.get(&origin).cloned())
+    }
+
+    pub fn delete(&self, origin: u64) -> io::Result<()> {
+        let mut open = self.open.lock();
+        if let Some(store) = open.remove(&origin) {
+            store.stop();
+        }
+        fs::remove_dir_all(self.root(Some(origin)))
+    }
+
+    /// Lists the files that a copy needs.
+    pub fn manifest(&self, origin: Option<u64>) -> io::Result<Manifest> {
+        let mut manifest = Manifest::new();
+        for part in Part::ALL {
+            let folder = Folder::new(&self.root(origin), part);
+            // Queries create and delete SQLite's shared memory file and an empty write-ahead log.
+            for name in folder
+                .names()?
+                .iter()
+                .filter(|name| !name.ends_with("-shm"))
+            {
+                let file = match fs::metadata(folder.path.join(name)) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    file => file?,
+                };
+                if file.len() > 0 {
+                    let path = format!("{}/{name}", part.name());
+                    manifest.insert(path, (file.len(), file.modified()?));
+                }
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// Reads up to `bytes` of a file in the manifest.
+    pub fn read(
+        &self,
+        origin: Option<u64>,
+        path: &str,
+        offset: u64,
+        bytes: u64,
+    ) -> io::Result<Vec<u8>> {
+        let (mut file, mut chunk) = (File::open(self.locate(origin, path)?.1)?, Vec::new());
+        file.seek(io::SeekFrom::Start(offset))?;
+        file.take(bytes).read_to_end(&mut chunk)?;
+        Ok(chunk)
+    }
+
+    /// Fails unless `bytes` more fit without evicting any history.
+    pub fn check_space(&self, bytes: u64) -> io::Result<()> {
+        let free = self.environment.free_bytes();
+        let usable = free.saturating_sub(self.config.free_bytes_min);
+        if bytes > usable {
+            let why =
+                format!("the history needs {bytes} bytes, and the disk has {usable} to spare");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        Ok(())
+    }
+
+    /// Writes a part of a copy. Offset 0 starts the file again.
+    pub fn write(&self, origin: u64, path: &str, offset: u64, chunk: &[u8]) -> io::Result<()> {
+        let open = self.open.lock();
+        ensure_closed(&open, origin)?;
+        let (folder, path) = self.locate(Some(origin), path)?;
+        let file = if offset == 0 {
+            folder.create(&path)?
+        } else {
+            OpenOptions::new().write(true).open(path)?
+        };
+        file.write_all_at(chunk, offset)?;
+        // One sync of gigabytes at the end would stall the Raft log on the same disk.
+        file.sync_data()
+    }
+
+    /// Makes a copy durable. Fails unless it has all `files` with these sizes, and deletes any other
+    /// file that an earlier attempt left.
+    pub fn seal(&self, origin: u64, files: &BTreeMap<String, u64>) -> io::Result<()> {
+        let open = self.open.lock();
+        ensure_closed(&open, origin)?;
+        let found = self.manifest(Some(origin))?;
+        for path in found.keys().filter(|path| !files.contains_key(*path)) {
+            fs::remove_file(self.locate(Some(origin), path)?.1)?;
+        }
+        let mut folders = BTreeSet::new();
+        for (path, bytes) in files {
+            if found.get(path).map(|(found, _)| found) != Some(bytes) {
+                return Err(io::Error::other(format!(
+                    "the copy of {path} is incomplete"
+                )));
+            }
+            // Up to the parent of the history's directory, which may be new too.
+            let (folder, _) = self.locate(Some(origin), path)?;
+            folders.extend(folder.path.ancestors().take(5).map(PathBuf::from));
+        }
+        let mut folders = folders.iter().filter(|folder| folder.is_dir());
+        folders.try_for_each(|folder| File::open(folder)?.sync_all())
+    }
+
+    fn root(&self, origin: Option<u64>) -> PathBuf {
+        let own = &self.config.folder;
+        origin.map_or_else(|| own.clone(), |id| own.join(format!("{INHERITED}/{id}")))
+    }
+
+    /// Resolves a path of a manifest. It comes from another node, so it must stay inside the store.
+    fn locate(&self, origin: Option<u64>, path: &str) -> io::Result<(Folder, PathBuf)> {
+        let found = path.split_once('/').and_then(|(part, name)| {
+            let part = Part::ALL.into_iter().find(|known| known.name() == part)?;
+            let folder = Folder::new(&self.root(origin), part);
+            let path = folder.path.join(name);
+            (!name.contains('/') && name != "..").then_some((folder, path))
+        });
+        found.ok_or_else(|| io::Error::other(format!("`{path}` is not a history file")))
+    }
+}
+
+fn ensure_closed(open: &BTreeMap<u64, Arc<History>>, origin: u64) -> io::Result<()> {
+    if open.contains_key(&origin) {
+        return Err(io::Error::other(format!(
+            "the history of node {origin} is already in use"
+        )));
+    }
+    Ok(())
+}

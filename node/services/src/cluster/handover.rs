@@ -1,0 +1,199 @@
+//! The last phase of a planned removal, which runs on the leaving node. The node sends its
+//! attachments, spools and history to another node, its *heir*, and then completes its own removal.
+//!
+//! Every step can be repeated. The data stays available until the removal is committed, so a crash
+//! or an `undrain` loses nothing.
+
+use std::{cmp::Reverse, time::Duration};
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
+use umbel_core::{
+    cluster::{Command, NodeState},
+    ids::{NodeId, ShardId},
+};
+use umbel_storage::nodes::Reachability;
+
+use super::{ClusterService, rpc::NodeRpc};
+use crate::{events::handover::MediaHandover, history::handover::HistoryHandover, sinks};
+
+/// Poll interval of the node's own state, and the retry interval after a failure.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which unneeded copies of other nodes' histories are deleted.
+const CLEANUP_INTERVAL: Duration = Duration::from_mins(1);
+
+/// A wire type.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct HandoverStatus {
+    pub(crate) is_leaving: bool,
+    pub(crate) progress: Option<String>,
+    /// The last failure, if the handover has made no progress since.
+    pub(crate) error: Option<String>,
+}
+
+/// The status of this node's handover.
+#[derive(Default)]
+pub struct HandoverProgress(Mutex<HandoverStatus>);
+
+impl HandoverProgress {
+    pub(crate) fn report(&self, progress: String) {
+        let mut status = self.0.lock();
+        (status.progress, status.error) = (Some(progress), None);
+    }
+}
+
+#[derive(Default)]
+struct Handover {
+    has_started: bool,
+    /// Selects the heir. Each failure moves on to the next candidate.
+    failures: usize,
+    media: MediaHandover,
+    history: HistoryHandover,
+}
+
+impl ClusterService {
+    /// Starts the tasks that hand over this node's data at its removal, and that maintain the
+    /// histories that it inherited.
+    pub fn start_handover_tasks(&self) -> [TaskHandle; 2] {
+        let handover = Task::new("node_handover").every(POLL_INTERVAL).spawn(
+            (self.clone(), Handover::default()),
+            |(cluster, handover)| Box::pin(handover.run(cluster)),
+        );
+        let cleanup = Task::new("inherited_history")
+            .every(CLEANUP_INTERVAL)
+            .spawn(self.clone(), |cluster| {
+                Box::pin(cluster.maintain_inherited())
+            });
+        [handover, cleanup]
+    }
+
+    fn own_state(&self) -> Option<NodeState> {
+        let map = self.0.control_plane.map();
+        map.nodes.get(&self.0.nodes.me()).map(|node| node.state)
+    }
+
+    /// Includes the moment between the removal and the exit of the process.
+    pub(crate) fn is_leaving(&self) -> bool {
+        matches!(
+            self.own_state(),
+            Some(NodeState::Leaving | NodeState::Removed)
+        )
+    }
+
+    /// Picks an active node. Prefers the one that inherited the least, and then the newest, which
+    /// usually replaces this node and has an empty disk.
+    fn pick_heir(&self, failures: usize) -> Option<NodeId> {
+        let (map, peers) = (self.0.control_plane.map(), self.0.nodes.peers());
+        let candidates = peers.iter().filter_map(|peer| {
+            let node = map.nodes.get(&peer.node).filter(|node| node.is_active())?;
+            let holders = map
+                .departures
+                .keys()
+                .map(|origin| map.history_holder(*origin));
+            let inherited = holders.filter(|holder| *holder == Some(peer.node)).count();
+            let rank = (!node.profile.roles.shards, inherited, Reverse(peer.node));
+            (peer.reach == Reachability::Connected).then_some(rank)
+        });
+        let mut candidates: Vec<_> = candidates.collect();
+        candidates.sort_unstable();
+        let (.., Reverse(heir)) = candidates.get(failures.checked_rem(candidates.len())?)?;
+        Some(*heir)
+    }
+}
+
+impl Handover {
+    async fn run(&mut self, cluster: &ClusterService) -> TaskResult {
+        let local = &cluster.0;
+        if !cluster.is_leaving() {
+            if std::mem::take(self).has_started {
+                local.media.files.set_leaving(false);
+                local.history.pause(false);
+                *local.handover.0.lock() = HandoverStatus::default();
+            }
+            return Ok(Next::Scheduled);
+        }
+        // A node with a replica can become its owner again, and would then record more history.
+        let has_replicas = local
+            .shards
+            .hosted()
+            .iter()
+            .any(|shard| *shard != ShardId::META);
+        let is_removed = cluster.own_state() == Some(NodeState::Removed);
+        if has_replicas || is_removed || !local.control_plane.map().hands_over_data() {
+            return Ok(Next::Scheduled);
+        }
+        self.has_started = true;
+        local.media.files.set_leaving(true);
+        local.history.pause(true);
+        let canceled = async {
+            while cluster.is_leaving() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let result = tokio::select! {
+            result = Box::pin(self.hand_over(cluster)) => result,
+            () = canceled => return Ok(Next::After(Duration::ZERO)),
+        };
+        match result {
+            Ok(waits_for) => {
+                local.handover.report(waits_for);
+                Ok(Next::Scheduled)
+            },
+            Err(error) => {
+                self.failures += 1;
+                local.handover.0.lock().error = Some(error.clone());
+                Err(TaskError::Failed(error))
+            },
+        }
+    }
+
+    /// Returns a description of what the node waits for next.
+    async fn hand_over(&mut self, cluster: &ClusterService) -> Result<String, String> {
+        let heir = cluster.pick_heir(self.failures);
+        let heir = heir.ok_or("no active node is reachable to take over the data")?;
+        let failed = |what| move |why| format!("cannot hand over {what} to node {heir}: {why}");
+        let media = self.media.run(cluster, heir).await;
+        if !media.map_err(failed("attachments"))? {
+            return Ok("it waits for its last uploads".to_owned());
+        }
+        let history = self.history.run(cluster, heir).await;
+        if !history.map_err(failed("history"))? {
+            return Ok("it waits for its history files to stop changing".to_owned());
+        }
+        // A client can add records at any time, so the spools go last.
+        let clients = cluster.0.broker.connected();
+        let spools = sinks::handover::run(cluster, heir).await;
+        spools.map_err(failed("sink records"))?;
+        if clients.max(cluster.0.broker.connected()) > 0 {
+            return Ok("it waits for its last clients to disconnect".to_owned());
+        }
+        let node = cluster.0.nodes.me();
+        let removed = cluster
+            .0
+            .control_plane
+            .command(Command::HandedOver { node, heir });
+        match removed.await {
+            Ok(()) => tracing::info!(heir = heir.0, "handed over the data of this node"),
+            // Usually the node still votes in the meta group.
+            Err(error) => tracing::debug!(%error, "cannot complete the removal yet"),
+        }
+        Ok("its data is handed over, and it waits for the meta group".to_owned())
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetHandover;
+
+impl NodeRpc for GetHandover {
+    type Reply = HandoverStatus;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let (is_leaving, status) = (cluster.is_leaving(), cluster.0.handover.0.lock().clone());
+        Ok(HandoverStatus {
+            is_leaving,
+            ..status
+        })
+    }
+}

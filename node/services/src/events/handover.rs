@@ -1,0 +1,166 @@
+//! Moves the attachments of a leaving node to its heir.
+//!
+//! The heir stores each file like a new upload, in the bucket if it has one, and then points the
+//! event to it. Quotas, crash recovery and garbage collection therefore need no special case.
+
+use std::{pin::pin, time::Duration};
+
+use futures_util::{TryStreamExt as _, future::join_all};
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    events::{Event, MediaLocation, Replacement},
+    ids::{DeviceId, NodeId, ShardId},
+};
+use umbel_media::{MediaError, StoredFile};
+
+use super::EventService;
+use crate::cluster::{ClusterService, rpc::NodeRpc};
+
+/// Events per request to a shard owner.
+const PAGE_SIZE: usize = 1_000;
+/// Files that the heir copies concurrently and commits together.
+const BATCH_SIZE: usize = 16;
+/// Allows for a batch of large recordings. Calls to a node that is down fail immediately.
+const RPC_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// The position of the search for this node's files. No index lists them, so it reads all events.
+#[derive(Default)]
+pub(crate) struct MediaHandover {
+    shard: u16,
+    revision: u64,
+    moved: u64,
+}
+
+impl MediaHandover {
+    /// Returns whether no event refers to a file on this node any more. The store must already
+    /// reject new files.
+    pub(crate) async fn run(
+        &mut self,
+        cluster: &ClusterService,
+        heir: NodeId,
+    ) -> Result<bool, String> {
+        let (media, shards) = (cluster.media(), cluster.shard_count());
+        if media.has_pending().await.map_err(describe)? {
+            return Ok(false);
+        }
+        if !media.has_files().await.map_err(describe)? {
+            return Ok(true);
+        }
+        let store = cluster.0.media.router.event_store().map_err(describe)?;
+        while self.shard < shards {
+            let shard = ShardId(self.shard);
+            let events = store.changes(shard, self.revision, PAGE_SIZE).await;
+            let events = events.map_err(describe)?;
+            let files = events
+                .iter()
+                .flat_map(|event| files_on(event, media.node()));
+            let files: Vec<_> = files.collect();
+            for batch in files.chunks(BATCH_SIZE) {
+                let request = AdoptFiles {
+                    shard,
+                    files: batch.to_vec(),
+                };
+                self.moved += cluster.call(heir, request, RPC_TIMEOUT).await?;
+                self.report(cluster, heir);
+            }
+            (self.shard, self.revision) = match events.last() {
+                Some(last) => (self.shard, last.revision),
+                None => (self.shard + 1, 0),
+            };
+            self.report(cluster, heir);
+        }
+        Ok(true)
+    }
+
+    fn report(&self, cluster: &ClusterService, heir: NodeId) {
+        let (Self { shard, moved, .. }, shards) = (self, cluster.shard_count());
+        cluster.0.handover.report(format!(
+            "attachments move to node {heir}: {moved} files, {shard} of {shards} shards done"
+        ));
+    }
+}
+
+fn describe(error: impl std::fmt::Display) -> String {
+    format!("{error}")
+}
+
+/// Lists an event's files on a node, each with the attachments that it holds now.
+fn files_on(event: &Event, node: NodeId) -> Vec<(DeviceId, Replacement)> {
+    let files = event.files().into_iter();
+    let files = files.filter(|file| file.place == MediaLocation::Node(node));
+    let files = files.map(|old| {
+        let mut attachments = event.known.attachments.clone();
+        attachments.retain(|_, attachment| attachment.file == old);
+        (
+            event.device.clone(),
+            Replacement {
+                event: event.number,
+                old,
+                attachments,
+            },
+        )
+    });
+    files.collect()
+}
+
+/// Copies files of one shard from the sender. The reply is the number of files that moved.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AdoptFiles {
+    pub(crate) shard: ShardId,
+    /// The attachments still refer to the old files.
+    pub(crate) files: Vec<(DeviceId, Replacement)>,
+}
+
+impl NodeRpc for AdoptFiles {
+    type Reply = u64;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let store = cluster.0.media.router.event_store().map_err(describe)?;
+        let events = EventService {
+            store,
+            nodes: cluster.clone(),
+        };
+        Box::pin(events.adopt(self)).await
+    }
+}
+
+impl EventService {
+    async fn adopt(&self, AdoptFiles { shard, files }: AdoptFiles) -> Result<u64, String> {
+        let copies = files.iter().map(|(device, file)| self.copy(device, file));
+        let copies = join_all(copies.collect::<Vec<_>>()).await;
+        let (mut replacements, mut stored, mut failure) = (Vec::new(), Vec::new(), None);
+        for ((device, file), copy) in files.into_iter().zip(copies) {
+            match copy {
+                Ok(mut copy) => {
+                    let attachments = std::mem::take(&mut copy.attachments);
+                    replacements.push(Replacement {
+                        attachments,
+                        ..file
+                    });
+                    stored.push(copy);
+                },
+                // It expired meanwhile, or was lost earlier.
+                Err(MediaError::Gone) => {
+                    tracing::info!(%device, file = %file.old.id, "a media file to take over no longer exists");
+                },
+                Err(error) => failure = Some(error.to_string()),
+            }
+        }
+        let held = self.store.replace_attachments(shard, replacements).await;
+        let held = held.map_err(describe)?;
+        super::resolve(stored, &held).await;
+        failure.map_or(Ok(held.len() as u64), Err)
+    }
+
+    async fn copy(&self, device: &DeviceId, file: &Replacement) -> Result<StoredFile, MediaError> {
+        let mut upload = self.media().upload_copy(device, file.old.id).await?;
+        for (name, attachment) in &file.attachments {
+            upload.begin(name, &attachment.content_type);
+            let mut chunks = pin!(self.chunks(file.old, attachment.offset, attachment.size));
+            while let Some(chunk) = chunks.try_next().await? {
+                upload = upload.put(chunk).await?;
+            }
+        }
+        upload.finish().await
+    }
+}

@@ -1,0 +1,106 @@
+//! Moves undelivered records and dead letters from a leaving node to another one.
+//!
+//! The sender removes records only after the receiver has synced them. Delivery continues on both
+//! nodes, so a record can arrive twice, with the same ID.
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+use tokio::task::spawn_blocking;
+use umbel_core::sinks::OverflowPolicy;
+
+use super::{DEAD_BYTES_MAX, Queue, Spools, limit};
+use crate::spool::{Position, Spool, frame};
+
+/// Small enough for the smallest spool, and large enough to amortize the receiver's sync.
+const BATCH_BYTES: u64 = 256 << 10;
+/// Margin for the headers of new segments.
+const HEADER_MARGIN_BYTES: u64 = 1024;
+
+/// The oldest records of a sink on this node.
+pub struct Backlog {
+    pub records: Vec<Bytes>,
+    pub are_dead_letters: bool,
+    queue: Arc<Queue>,
+    end: Position,
+}
+
+impl Backlog {
+    /// Removes the records from this node. Call it once another node has accepted them.
+    pub async fn remove(self) -> Result<(), String> {
+        let (is_dead, end) = (self.are_dead_letters, self.end);
+        let commit = self
+            .queue
+            .with_spools(move |_, spools, _| spools.select(is_dead).commit(end));
+        commit.await
+    }
+}
+
+impl Spools {
+    const fn select(&mut self, is_dead: bool) -> &mut Spool {
+        if is_dead {
+            &mut self.dead
+        } else {
+            &mut self.waiting
+        }
+    }
+}
+
+impl Queue {
+    /// Returns `None` if the queue has neither records nor dead letters.
+    pub(crate) async fn backlog(self: &Arc<Self>) -> Result<Option<Backlog>, String> {
+        self.flush().await;
+        let queue = Arc::clone(self);
+        self.with_spools(move |_, spools, _| {
+            for are_dead_letters in [false, true] {
+                let oldest = spools
+                    .select(are_dead_letters)
+                    .read(usize::MAX, BATCH_BYTES)?;
+                if !oldest.records.is_empty() {
+                    let (records, end) = (oldest.records, oldest.end);
+                    return Ok(Some(Backlog {
+                        records,
+                        are_dead_letters,
+                        queue,
+                        end,
+                    }));
+                }
+            }
+            Ok(None)
+        })
+        .await
+    }
+
+    /// Appends and syncs another node's records. Fails instead of dropping a record.
+    pub(crate) async fn accept(
+        self: &Arc<Self>,
+        records: Vec<Bytes>,
+        is_dead: bool,
+    ) -> Result<(), String> {
+        let appended = self.with_spools(move |queue, spools, room| {
+            let mut frames = Vec::new();
+            for record in records {
+                frame::put(&mut frames, |out| out.extend_from_slice(&record));
+            }
+            let most = if is_dead { DEAD_BYTES_MAX } else { u64::MAX };
+            let spool = spools.select(is_dead);
+            let limit = limit(spool, most.min(queue.limits.lock().bytes_max), room);
+            let others_max = limit.checked_sub(frames.len() as u64 + HEADER_MARGIN_BYTES);
+            let keep = OverflowPolicy::DropNewest;
+            if !others_max.map_or(Ok(false), |bytes| spool.shrink(bytes, keep))? {
+                return Ok(None);
+            }
+            spool.append(&frames, limit, keep)?;
+            Ok(Some(spool.take_sync()))
+        });
+        let sync = appended.await?.ok_or(if is_dead {
+            "there is no space for more dead letters: retry or delete them"
+        } else {
+            "the spool is full: restore the destination, or raise `spool.size`"
+        })?;
+        self.has_records.notify_one();
+        let synced = spawn_blocking(sync).await;
+        let synced = synced.unwrap_or_else(|panic| Err(io::Error::from(panic)));
+        synced.map_err(|error| self.describe_error(&error))
+    }
+}

@@ -1,0 +1,100 @@
+//! The data that only one node stores, when that node is removed.
+
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use serde_json::{Value, json};
+use umbel_tests::{Cluster, Member, Outcome, Receiver, Session, eventually};
+
+const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
+
+fn ctl(node: &Member, arguments: &[&str]) -> Outcome {
+    node.umbel(&[&["ctl", "--server", &node.server(), "node"], arguments].concat())
+}
+
+fn put(node: &Member, path: &str, body: &[u8]) {
+    eventually(format!("PUT {path}"), || {
+        let status = node.http("PUT", path, &JSON, body).ok()?.status;
+        (status < 300).then_some(())
+    });
+}
+
+/// Publishes the value of the metric `t`, and waits until the history has `count` samples.
+fn report(node: &Member, device: &str, value: u64, count: usize) {
+    let mut session = node.connect(Session::new(device));
+    let topic = format!("umbel/devices/{device}/telemetry");
+    session.publish(&topic, &json!({ "t": value }).to_string());
+    session.disconnect();
+    eventually("the sample is in the history", || {
+        (history(node, device)?["points"].as_array()?.len() == count).then_some(())
+    });
+}
+
+fn history(node: &Member, device: &str) -> Option<Value> {
+    node.get(&format!("/api/v1/devices/{device}/history?metric=t"))
+}
+
+/// F28: the second node to leave is the heir of the first, so it passes on inherited data too.
+#[test]
+fn f28_planned_removals_keep_history_attachments_and_sink_records() {
+    static IS_UP: AtomicBool = AtomicBool::new(false);
+    let hook = Receiver::start(|_, _| {
+        Some((
+            if IS_UP.load(Ordering::Relaxed) {
+                200
+            } else {
+                503
+            },
+            "",
+        ))
+    });
+    let mut cluster = Cluster::start();
+    let sink =
+        json!({ "spec": { "type": "webhook", "url": hook.url("/"), "streams": ["telemetry"] } });
+    put(
+        cluster.node(0),
+        "/api/v1/sinks/erp",
+        sink.to_string().as_bytes(),
+    );
+    // The newest node is the preferred heir.
+    let leavers = [1, 2].map(|n| (n, cluster.name_owned_by(n, "oven")));
+    let picture = |device: &str| format!("/api/v1/devices/{device}/events/e/attachments/picture");
+    // Larger than one chunk between nodes.
+    let content: Vec<u8> = (0..600_000_u32).map(|n| (n % 251) as u8).collect();
+    for (n, device) in &leavers {
+        let node = cluster.node(*n);
+        eventually("the sink runs on all nodes", || {
+            let letters = node.get("/api/v1/sinks/erp/dead-letters")?;
+            (letters["missing_nodes"] == json!([])).then_some(())
+        });
+        report(node, device, 20, 1);
+        put(node, &picture(device), &content);
+    }
+
+    for (n, _) in &leavers {
+        let id = cluster.id(*n).to_string();
+        for verb in ["drain", "remove"] {
+            let done = ctl(cluster.node(0), &[verb, &id, "--wait"]);
+            assert_eq!(done.code, Some(0), "{done:?}");
+        }
+        assert_eq!(cluster.node_mut(*n).wait_for_exit(), Some(3));
+    }
+
+    let node = cluster.node(0);
+    for (_, device) in &leavers {
+        let series = history(node, device).unwrap();
+        assert_eq!(series["points"].as_array().unwrap().len(), 1, "{series}");
+        assert_eq!(series["missing_nodes"], json!([]));
+        let download = node.http("GET", &picture(device), &[], b"").unwrap();
+        assert!(download.body == content, "status {}", download.status);
+    }
+    let rejected = hook.received("/").len();
+    IS_UP.store(true, Ordering::Relaxed);
+    eventually("the sink gets the reports of both nodes", || {
+        let accepted = hook.received("/").into_iter().skip(rejected);
+        let ids: BTreeSet<_> = accepted.map(|one| one.json()["id"].to_string()).collect();
+        (ids.len() == 2).then_some(())
+    });
+}
