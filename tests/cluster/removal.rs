@@ -98,3 +98,49 @@ fn f28_planned_removals_keep_history_attachments_and_sink_records() {
         (ids.len() == 2).then_some(())
     });
 }
+
+#[test]
+fn a_forced_removal_names_its_losses_and_lost_attachments_can_be_sent_again() {
+    let mut cluster = Cluster::start();
+    let (device, id) = (cluster.name_owned_by(2, "oven"), cluster.id(2));
+    report(cluster.node(2), &device, 20, 1);
+    let path = |name| format!("/api/v1/devices/{device}/events/e/attachments/{name}");
+    for name in ["a", "b"] {
+        put(cluster.node(2), &path(name), b"first");
+    }
+    let download = |node: &Member, name| {
+        let response = node.http("GET", &path(name), &[], b"").unwrap();
+        (response.status, response.text())
+    };
+    put(cluster.node(0), &path("a"), b"other");
+    assert_eq!(download(cluster.node(0), "a"), (200, "first".to_owned()));
+    let drained = ctl(cluster.node(0), &["drain", &id.to_string(), "--wait"]);
+    assert_eq!(drained.code, Some(0), "{drained:?}");
+    cluster.node_mut(2).kill();
+
+    let node = cluster.node(0);
+    let longer = node.http("PUT", &path("a"), &JSON, b"longer").unwrap();
+    assert_eq!(longer.status, 503);
+    put(node, &path("a"), b"first");
+    assert_eq!(download(node, "a"), (200, "first".to_owned()));
+
+    let remove = format!("/api/v1/cluster/nodes/{id}/remove");
+    let refused = node.http("POST", &remove, &JSON, b"{}").unwrap();
+    assert_eq!(refused.status, 409);
+    assert!(refused.text().contains("lose its history"), "{refused:?}");
+    let forced = eventually("the node is removed", || {
+        let response = node
+            .http("POST", &remove, &JSON, br#"{"force":true}"#)
+            .ok()?;
+        (response.status == 204).then_some(response)
+    });
+    let lost = forced.header("umbel-data-lost").unwrap();
+    assert!(lost.contains("its history"), "{lost}");
+    eventually("the history names the lost node", || {
+        let series = history(node, &device)?;
+        (series["lost_nodes"] == json!([id]) && series["missing_nodes"] == json!([])).then_some(())
+    });
+    assert_eq!(download(node, "b").0, 404);
+    put(node, &path("b"), b"second");
+    assert_eq!(download(cluster.node(1), "b"), (200, "second".to_owned()));
+}

@@ -29,4 +29,12 @@ impl ClusterMap {
         }
         Some(node)
     }
+
+    /// Lists the nodes that recorded history after `since`, and whose history is lost.
+    pub fn lost_histories(&self, since: Timestamp) -> impl Iterator<Item = NodeId> {
+        self.departures.iter().filter_map(move |(id, departure)| {
+            let has_recorded = self.nodes.get(id)?.profile.roles.shards && departure.at > since;
+            (has_recorded && self.history_holder(*id).is_none()).then_some(*id)
+        })
+    }
 }

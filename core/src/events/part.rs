@@ -200,7 +200,7 @@ impl EventPart {
 
     /// Returns whether a later part reuses the ID for a different person. A face must never be
     /// stored under another person's name.
-    fn conflicts_with(&self, later: &Self) -> bool {
+    pub(super) fn conflicts_with(&self, later: &Self) -> bool {
         let kinds = self.kind.as_ref().zip(later.kind.as_ref());
         match (&self.person, &later.person) {
             (Some(one), Some(other)) => one != other,

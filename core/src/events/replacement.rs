@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attachment, Event, MediaFile};
+use super::{Attachment, Event, EventPart, MediaFile};
 
 /// Points attachments of one event to a new file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,30 @@ pub struct Replacement {
 }
 
 impl Replacement {
+    /// Lists the attachments of `part` that a merge discarded because `event` already had their
+    /// names, by the file that the event refers to.
+    pub fn for_repeated(event: &Event, part: &EventPart) -> Vec<Self> {
+        if event.known.conflicts_with(part) {
+            return Vec::new();
+        }
+        let mut by_file = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for (name, new) in &part.attachments {
+            let old = event.known.attachments.get(name);
+            if let Some(old) = old.filter(|old| old.file != new.file) {
+                by_file
+                    .entry(old.file)
+                    .or_default()
+                    .insert(name.clone(), new.clone());
+            }
+        }
+        let replacement = |(old, attachments)| Self {
+            event: event.number,
+            old,
+            attachments,
+        };
+        by_file.into_iter().map(replacement).collect()
+    }
+
     /// Returns the changed event. It keeps its revision, because it has no new content.
     pub fn apply(&self, mut event: Event) -> Event {
         for (name, attachment) in &mut event.known.attachments {

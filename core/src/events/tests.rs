@@ -120,3 +120,21 @@ fn an_event_is_announced_once_its_kind_is_known() {
     assert_eq!(whole.newly_set_kind(Some(&upload)), Some("MOTION"));
     assert_eq!(whole.newly_set_kind(Some(&whole)), None);
 }
+
+#[test]
+fn a_repeated_attachment_can_replace_the_first_unless_it_shows_another_person() {
+    let about = |person, nonce| EventPart {
+        person: PersonId::parse(person).ok(),
+        ..with_file("image", nonce)
+    };
+    let event = merge_all(vec![about("a", 1), with_file("clip", 2)]);
+    for part in [about("a", 1), about("b", 3), with_file("other", 3)] {
+        assert_eq!(Replacement::for_repeated(&event, &part), []);
+    }
+    let [replacement] = Replacement::for_repeated(&event, &about("a", 3))
+        .try_into()
+        .expect("one file");
+    let files = replacement.apply(event).files();
+    let nonces: Vec<_> = files.iter().map(|file| file.id.nonce).collect();
+    assert_eq!(nonces, [2, 3]);
+}

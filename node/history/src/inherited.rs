@@ -64,6 +64,11 @@ impl Inherited {
         }
     }
 
+    /// The settings that all histories of this node share.
+    pub const fn config(&self) -> &Config {
+        &self.config
+    }
+
     /// The environment for the node's own history, so that [`Self::pause`] covers it too.
     pub fn environment(&self) -> Arc<dyn Environment> {
         Arc::clone(&self.environment) as _

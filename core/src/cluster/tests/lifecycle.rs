@@ -138,6 +138,9 @@ fn history_passes_from_heir_to_heir_until_one_is_removed_by_force() {
         .expect("lost");
     let holders = [second, third, fourth].map(|node| cluster.0.history_holder(node));
     assert_eq!(holders, [None; 3]);
+    let lost = |since| cluster.0.lost_histories(since).collect::<Vec<_>>();
+    assert_eq!(lost(Timestamp::default()), [second, third, fourth]);
+    assert_eq!(lost(NOW + HOUR), []);
 }
 
 #[test]

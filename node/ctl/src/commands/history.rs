@@ -315,7 +315,13 @@ impl Listing {
 
 /// Prepends the lists of the earlier pages to those of `page`.
 fn merge_pages(mut before: Value, mut page: Value) -> Value {
-    for name in ["items", "points", "missing_nodes", "damaged_nodes"] {
+    for name in [
+        "items",
+        "points",
+        "missing_nodes",
+        "damaged_nodes",
+        "lost_nodes",
+    ] {
         if let (Some(Value::Array(all)), Some(Value::Array(more))) =
             (before.get_mut(name), page.get_mut(name))
         {
@@ -324,15 +330,20 @@ fn merge_pages(mut before: Value, mut page: Value) -> Value {
             *more = std::mem::take(all);
         }
     }
+    // A later page omits the field if its time range is complete.
+    if let (Some(lost), Some(page)) = (before.get_mut("lost_nodes"), page.as_object_mut()) {
+        page.entry("lost_nodes").or_insert_with(|| lost.take());
+    }
     page
 }
 
 fn incomplete_nodes_note(body: &Value) -> String {
-    let both = [
+    let kinds = [
         ("missing_nodes", "did not answer"),
         ("damaged_nodes", "have damaged files, which their logs name"),
+        ("lost_nodes", "were removed, and their history is lost"),
     ];
-    let notes = both.into_iter().filter_map(|(name, why)| {
+    let notes = kinds.into_iter().filter_map(|(name, why)| {
         let nodes: BTreeSet<_> = items(body, name).filter_map(Value::as_u64).collect();
         let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
         let nodes = Some(nodes.join(", ")).filter(|nodes| !nodes.is_empty())?;

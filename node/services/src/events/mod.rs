@@ -5,9 +5,10 @@ pub(crate) mod handover;
 mod ingest;
 mod media;
 pub(crate) mod peers;
+mod repair;
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use umbel_actors::{EventStore, Refused};
 use umbel_core::{
     events::{Attachment, EventPart, FileId, MediaFile, Outcome},
@@ -24,6 +25,9 @@ use crate::{
     cluster::ClusterService,
     error::{Kind, ServiceError},
 };
+
+/// Repeated parts of one request whose stored files are checked concurrently.
+const REPAIR_CONCURRENCY: usize = 8;
 
 /// Events with their media. Cheap to clone.
 #[derive(Clone)]
@@ -52,20 +56,35 @@ impl EventService {
         &self,
         device: &DeviceId,
         parts: Vec<(EventPart, Option<StoredFile>)>,
-    ) -> Result<Option<Vec<Outcome>>, Refused> {
-        let (mut whole, mut files) = (Vec::with_capacity(parts.len()), Vec::new());
+    ) -> Result<Option<Vec<Outcome>>, ServiceError> {
+        let (mut whole, mut files, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
         for (mut part, stored) in parts {
             if let Some(mut stored) = stored {
                 part.attachments.append(&mut stored.attachments);
+                uploads.push((whole.len(), stored.id(), part.clone()));
                 files.push(stored);
             }
             whole.push(part);
         }
-        let written = self.store.write(device, whole).await?;
-        if let Some(written) = &written {
-            resolve(files, &written.held).await;
+        let Some(mut written) = self.store.write(device, whole).await? else {
+            return Ok(None);
+        };
+        let mut repairs = Vec::new();
+        for (index, file, part) in uploads {
+            let outcome = written.outcomes.get(index);
+            let existed = matches!(outcome, Some(Outcome::Merged | Outcome::Unchanged));
+            let is_stored = part.attachments.len() == 1 && written.held.contains(&file);
+            if existed && !is_stored {
+                repairs.push(Box::pin(self.repair(device, part)));
+            }
         }
-        Ok(written.map(|written| written.outcomes))
+        let mut repairs = stream::iter(repairs).buffer_unordered(REPAIR_CONCURRENCY);
+        // After an error, the cleanup task finds out which files are referenced.
+        while let Some(held) = repairs.try_next().await? {
+            written.held.extend(held);
+        }
+        resolve(files, &written.held).await;
+        Ok(Some(written.outcomes))
     }
 
     /// Deletes the files of deleted events on all nodes. Returns the nodes that will do so later.

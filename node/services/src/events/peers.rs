@@ -42,7 +42,8 @@ impl ClusterService {
                 },
             };
             // The node was removed, or belongs to the cluster whose backup was restored.
-            if !self.0.control_plane.map().nodes.contains_key(&node) {
+            let map = self.0.control_plane.map();
+            if !map.nodes.contains_key(&node) || map.is_removed(node) {
                 return Err(MediaError::Gone);
             }
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);

@@ -12,7 +12,7 @@ use crate::{Services, error::ServiceError};
 #[derive(Debug, Default)]
 pub struct PastPresence {
     changed: BTreeMap<String, Option<Presence>>,
-    /// Unresponsive nodes, whose changes are missing.
+    /// Unresponsive or lost nodes, whose changes are missing.
     pub missing: Vec<NodeId>,
 }
 
@@ -48,7 +48,8 @@ pub async fn changed_since(
         let firsts = answer.first_changes.into_iter();
         changed.extend(firsts.map(|(id, change)| (id, state(change))));
     }
-    let missing = inquiry.gaps.missing_nodes.into_iter().map(NodeId);
+    let missing = inquiry.gaps.missing_nodes.union(&inquiry.gaps.lost_nodes);
+    let missing = missing.copied().map(NodeId);
     Ok(PastPresence {
         changed,
         missing: missing.collect(),

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 use umbel_actors::ports::BoxFuture;
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, time::Timestamp};
 use umbel_history::{LimitExceeded, Query, QueryResult};
 use utoipa::ToSchema;
 
@@ -30,6 +30,8 @@ pub struct Gathered {
     pub missing: BTreeSet<NodeId>,
     /// Nodes that could not read all of their files.
     pub damaged: BTreeSet<NodeId>,
+    /// Removed nodes whose history is lost.
+    pub lost: BTreeSet<NodeId>,
 }
 
 /// Runs the history queries of one request and tracks their gaps.
@@ -54,6 +56,7 @@ impl<'a> HistoryReader<'a> {
         let numbers = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
         self.gaps.missing_nodes.extend(numbers(gathered.missing));
         self.gaps.damaged_nodes.extend(numbers(gathered.damaged));
+        self.gaps.lost_nodes.extend(numbers(gathered.lost));
         match gathered.answer.exceeded {
             None => Ok(Some(gathered.answer)),
             Some(LimitExceeded::Size) => Ok(None),
@@ -81,6 +84,10 @@ pub struct Gaps {
     pub missing_nodes: BTreeSet<u64>,
     /// Nodes that could not read all of their files. Their logs name the files.
     pub damaged_nodes: BTreeSet<u64>,
+    /// Present if a forced removal has lost history of this time range: the nodes that recorded it. A retry does not help.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[schema(required = false)]
+    pub lost_nodes: BTreeSet<u64>,
     /// Present and `true` if some metrics are omitted because a device has too many. You can request them by name.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
@@ -89,7 +96,12 @@ pub struct Gaps {
 
 impl Gaps {
     pub fn is_empty(&self) -> bool {
-        self.missing_nodes.is_empty() && self.damaged_nodes.is_empty() && !self.truncated
+        !self.omits_stored_data() && self.lost_nodes.is_empty()
+    }
+
+    /// Returns whether the cluster may have data that the response lacks.
+    pub fn omits_stored_data(&self) -> bool {
+        !self.missing_nodes.is_empty() || !self.damaged_nodes.is_empty() || self.truncated
     }
 }
 
@@ -132,12 +144,33 @@ impl HistoryService {
         }
         let mut all = Gathered::default();
         all.missing.extend(replies.missing);
+        all.lost
+            .extend(map.lost_histories(self.earliest_time(&query)));
         // Timeline pagination needs the same order on every node.
         for (node, answer) in replies.by_node {
             all.damaged.extend(answer.is_damaged.then_some(node));
             all.answer.merge(*answer, &query);
         }
         all
+    }
+
+    /// Returns the start of the query's time range, or of the retention period if that is later.
+    fn earliest_time(&self, query: &Query) -> Timestamp {
+        let local = &self.cluster.0;
+        let config = local.history.inherited.as_ref().map(|all| all.config());
+        let (from, keep) = match query {
+            Query::Samples { range, .. } => (range.from, config.map(|it| it.keep_raw)),
+            Query::Series { range, .. } => {
+                (range.from, config.map(|it| it.keep_hourly.max(it.keep_raw)))
+            },
+            Query::Timeline { range, .. } | Query::Outages { range, .. } => {
+                (range.from, config.map(|it| it.keep_events))
+            },
+            Query::FirstChanges { after, .. } => (*after, config.map(|it| it.keep_events)),
+        };
+        let keep = keep.and_then(|keep| u64::try_from(keep.as_millis()).ok());
+        let oldest = keep.map_or(0, |keep| local.clock.shared().millis().saturating_sub(keep));
+        from.max(Timestamp::from_millis(oldest))
     }
 }
 

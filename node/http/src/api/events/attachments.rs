@@ -87,7 +87,8 @@ pub(super) async fn get(
 
 /// Upload an attachment.
 ///
-/// The attachment can arrive before its event. An existing attachment with the same name is not replaced.
+/// The attachment can arrive before its event. An existing attachment with the same name is not replaced, unless its file is
+/// lost. While its file is unreachable, an upload of the same size replaces it, and any other upload gets 503.
 #[umbel_macros::route(
     put,
     path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",

@@ -74,7 +74,7 @@ impl Subject {
         gaps: &Gaps,
     ) -> Result<(), Problem> {
         if !has_history
-            && gaps.is_empty()
+            && !gaps.omits_stored_data()
             && matches!(services.devices.get(&self.id).await, Ok(None))
         {
             return Err(Problem::not_found("device", self.id.as_str()));

@@ -67,7 +67,7 @@ struct ExportParams {
 /// Samples are sorted by device and time. The default range is the last 24 hours. With `step`, the export has the average,
 /// minimum, maximum and count of each step.
 ///
-/// The `Umbel-Incomplete-Nodes` header lists unreachable nodes, and so does the last line of NDJSON. If a node becomes
+/// The `Umbel-Incomplete-Nodes` header lists unreachable and lost nodes, and so does the last line of NDJSON. If a node becomes
 /// unreachable during a CSV export, the server aborts the connection.
 #[umbel_macros::route(
     get,
@@ -156,8 +156,8 @@ fn head(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> HeaderMap {
     // Also mark the file name, because browsers do not show headers.
     let mark = if gaps.is_empty() { "" } else { "-incomplete" };
     let name = format!("{}{mark}.{}", whose.replace(':', "_"), format.extension());
-    let nodes = gaps.missing_nodes.union(&gaps.damaged_nodes);
-    let nodes: Vec<_> = nodes.map(u64::to_string).collect();
+    let nodes = &(&gaps.missing_nodes | &gaps.damaged_nodes) | &gaps.lost_nodes;
+    let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
     let texts = [
         (header::CONTENT_TYPE, format.media_type().to_owned()),
         (
