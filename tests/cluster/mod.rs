@@ -37,6 +37,7 @@ mod partition;
 mod pressure;
 mod quorum_loss;
 mod rebalance;
+mod removal;
 mod renewal;
 mod revocation;
 mod roles;

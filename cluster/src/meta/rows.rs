@@ -37,6 +37,8 @@ mod kind {
     pub(super) const ENCRYPTION_KEY: u8 = 10;
     /// Since 0.3.0.
     pub(super) const NAME: u8 = 11;
+    /// Since 0.3.0.
+    pub(super) const DEPARTURE: u8 = 12;
 }
 
 /// A failure to read or decode rows of the meta group.
@@ -77,6 +79,7 @@ pub(super) fn write(row: &Row) -> Result<Write, RowError> {
         Row::GossipKey(id, value) => put(kind::GOSSIP_KEY, &id.to_be_bytes(), value.as_ref()),
         Row::Request(place, value) => put(kind::REQUEST, &place.to_be_bytes(), value.as_ref()),
         Row::Name(name, value) => put(kind::NAME, name.as_bytes(), value.as_ref()),
+        Row::Departure(id, value) => put(kind::DEPARTURE, &id.0.to_be_bytes(), Some(value)),
     }
 }
 
@@ -138,6 +141,10 @@ fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
         kind::NAME => {
             let name = str::from_utf8(name).map_err(|_not_text| RowError::Name(kind))?;
             Row::Name(name.to_owned(), Some(decode(kind, value)?))
+        },
+        kind::DEPARTURE => {
+            let id = NodeId(u64::from_be_bytes(fixed(kind, name)?));
+            Row::Departure(id, decode(kind, value)?)
         },
         other => return Err(RowError::Kind(other)),
     })

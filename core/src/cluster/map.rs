@@ -12,6 +12,7 @@ use thiserror::Error;
 
 use super::{
     command::{Outcome, RequestId},
+    departure::Departure,
     node::{Node, NodeState},
     secret::Secret,
 };
@@ -184,6 +185,8 @@ pub enum Row {
     Request(u64, Option<CompletedRequest>),
     /// A node name. Since release 0.3.0.
     Name(String, Option<NameHolder>),
+    /// Since release 0.3.
+    Departure(NodeId, Departure),
 }
 
 /// The cluster metadata. A node's copy may be slightly stale.
@@ -197,6 +200,8 @@ pub struct ClusterMap {
     pub authority: Option<ClusterCa>,
     /// Includes removed nodes.
     pub nodes: BTreeMap<NodeId, Node>,
+    /// The nodes that were removed since release 0.3, except those that never started.
+    pub departures: BTreeMap<NodeId, Departure>,
     /// Includes the meta group.
     pub shards: BTreeMap<ShardId, Assignment>,
     /// Valid and recently expired join tokens.
@@ -221,6 +226,7 @@ impl ClusterMap {
             Row::GossipKey(id, key) => put(&mut self.gossip_keys, id, key),
             Row::Request(place, request) => put(&mut self.requests, place, request),
             Row::Name(name, holder) => put(&mut self.names, name, holder),
+            Row::Departure(id, departure) => put(&mut self.departures, id, Some(departure)),
         }
     }
 
@@ -244,6 +250,8 @@ impl ClusterMap {
         rows.extend(requests.map(|(place, kept)| Row::Request(*place, Some(kept.clone()))));
         let names = self.names.iter();
         rows.extend(names.map(|(name, holder)| Row::Name(name.clone(), Some(*holder))));
+        let departures = self.departures.iter();
+        rows.extend(departures.map(|(id, departure)| Row::Departure(*id, *departure)));
         rows
     }
 

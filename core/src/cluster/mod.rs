@@ -7,6 +7,7 @@
 mod balance;
 mod command;
 mod decide;
+mod departure;
 mod formation;
 mod gossip_keys;
 mod join;
@@ -23,6 +24,7 @@ mod tests;
 pub use balance::{ConnectionCounts, RebalanceStep};
 pub use command::{ClusterCommandError, Command, Decision, Init, Outcome, Request, RequestId};
 pub use decide::decide;
+pub use departure::Departure;
 pub use formation::{Candidate, Formation, FormationStep, SeedStatus, WaitReason};
 pub use map::{
     Assignment, ClusterCa, ClusterId, ClusterIdError, ClusterMap, CompletedRequest, Counters,

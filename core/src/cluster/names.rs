@@ -35,7 +35,7 @@ pub(super) fn admit(
         .is_some_and(|held| held.key == Some(key));
     let mut rows = match map.member_named(name) {
         Some(node) if is_retry => return Ok((Vec::new(), Outcome::Admitted(node))),
-        Some(node) => remove(map, node, true)?,
+        Some(node) => remove(map, node, true, now)?,
         None => Vec::new(),
     };
     // The new node may have the address of the member that it replaces.

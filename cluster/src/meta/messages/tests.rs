@@ -113,6 +113,10 @@ fn request_wire_format_is_stable() {
             },
             "1002016e".to_owned(),
         ),
+        (
+            Command::HandedOver { node, heir: node },
+            "110202".to_owned(),
+        ),
     ];
     for (command, golden) in commands {
         let id = RequestId(5);

@@ -96,6 +96,10 @@ fn samples() -> Vec<(Row, &'static str)> {
         node: NodeId(2),
         key: None,
     };
+    let departure = umbel_core::cluster::Departure {
+        at: Timestamp::from_millis(5),
+        heir: Some(NodeId(2)),
+    };
     vec![
         (Row::Identity(identity), IDENTITY),
         (Row::Counters(counters), COUNTERS),
@@ -107,6 +111,10 @@ fn samples() -> Vec<(Row, &'static str)> {
         (Row::GossipKey(1, Some(key)), GOSSIP_KEY),
         (Row::Request(7, Some(request)), REQUEST),
         (Row::Name("a".to_owned(), Some(holder)), NAME),
+        (
+            Row::Departure(NodeId(1), departure),
+            "0c0000000000000001=01050102",
+        ),
     ]
 }
 

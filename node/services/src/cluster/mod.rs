@@ -1,9 +1,11 @@
 //! Cluster-wide operator requests. Any node serves them by scatter-gather.
 
 mod control_plane;
+pub(crate) mod handover;
 mod model;
 pub mod peers;
 mod rebalance;
+pub(crate) mod removal;
 mod report;
 pub(crate) mod rpc;
 mod service;
@@ -14,8 +16,10 @@ mod views;
 
 pub use self::{
     control_plane::{ControlPlane, MetaControlPlane},
+    handover::HandoverProgress,
     model::{BackupStream, Cluster, Node, NodeState, Nodes, OperatorError, Shards, Token},
     rebalance::{ConnectionBalance, GatewayConnections, RebalanceResult},
+    removal::LOCAL_DATA,
     report::format_clock_offset,
     rpc::serve,
     service::{ClusterService, LocalNode},

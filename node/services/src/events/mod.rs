@@ -1,15 +1,17 @@
 //! Device events with their media. A file is written before the row that references it, and can be
 //! read through any node.
 
+pub(crate) mod handover;
 mod ingest;
 mod media;
 pub(crate) mod peers;
+mod repair;
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt as _, future::join_all, stream};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use umbel_actors::{EventStore, Refused};
 use umbel_core::{
-    events::{Attachment, EventPart, MediaFile, Outcome},
+    events::{Attachment, EventPart, FileId, MediaFile, Outcome},
     ids::{DeviceId, NodeId},
 };
 use umbel_media::{CHUNK_BYTES_MAX, Media, MediaError, StoredFile};
@@ -23,6 +25,9 @@ use crate::{
     cluster::ClusterService,
     error::{Kind, ServiceError},
 };
+
+/// Repeated parts of one request whose stored files are checked concurrently.
+const REPAIR_CONCURRENCY: usize = 8;
 
 /// Events with their media. Cheap to clone.
 #[derive(Clone)]
@@ -51,24 +56,35 @@ impl EventService {
         &self,
         device: &DeviceId,
         parts: Vec<(EventPart, Option<StoredFile>)>,
-    ) -> Result<Option<Vec<Outcome>>, Refused> {
-        let (mut whole, mut files) = (Vec::with_capacity(parts.len()), Vec::new());
+    ) -> Result<Option<Vec<Outcome>>, ServiceError> {
+        let (mut whole, mut files, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
         for (mut part, stored) in parts {
             if let Some(mut stored) = stored {
                 part.attachments.append(&mut stored.attachments);
+                uploads.push((whole.len(), stored.id(), part.clone()));
                 files.push(stored);
             }
             whole.push(part);
         }
-        let written = self.store.write(device, whole).await?;
-        if let Some(written) = &written {
-            let settle = |stored: StoredFile| {
-                let is_held = written.held.contains(&stored.id());
-                stored.resolve(is_held)
-            };
-            join_all(files.into_iter().map(settle).collect::<Vec<_>>()).await;
+        let Some(mut written) = self.store.write(device, whole).await? else {
+            return Ok(None);
+        };
+        let mut repairs = Vec::new();
+        for (index, file, part) in uploads {
+            let outcome = written.outcomes.get(index);
+            let existed = matches!(outcome, Some(Outcome::Merged | Outcome::Unchanged));
+            let is_stored = part.attachments.len() == 1 && written.held.contains(&file);
+            if existed && !is_stored {
+                repairs.push(Box::pin(self.repair(device, part)));
+            }
         }
-        Ok(written.map(|written| written.outcomes))
+        let mut repairs = stream::iter(repairs).buffer_unordered(REPAIR_CONCURRENCY);
+        // After an error, the cleanup task finds out which files are referenced.
+        while let Some(held) = repairs.try_next().await? {
+            written.held.extend(held);
+        }
+        resolve(files, &written.held).await;
+        Ok(Some(written.outcomes))
     }
 
     /// Deletes the files of deleted events on all nodes. Returns the nodes that will do so later.
@@ -105,6 +121,15 @@ impl EventService {
     }
 }
 
+/// Keeps the files that are `held`, and deletes the others.
+async fn resolve(files: Vec<StoredFile>, held: &[FileId]) {
+    let resolve = |stored: StoredFile| {
+        let is_held = held.contains(&stored.id());
+        stored.resolve(is_held)
+    };
+    join_all(files.into_iter().map(resolve).collect::<Vec<_>>()).await;
+}
+
 impl From<MediaError> for ServiceError {
     fn from(error: MediaError) -> Self {
         let kind = match &error {
@@ -113,6 +138,7 @@ impl From<MediaError> for ServiceError {
             // Not 400, which senders treat as permanent.
             MediaError::Incomplete => Kind::RequestTimeout,
             MediaError::Away(_) => Kind::NoQuorum,
+            MediaError::Leaving(_) => Kind::Stopping,
             MediaError::Gone => Kind::NotFound,
             MediaError::Store(_) => Kind::Overloaded,
             MediaError::Io(_) => {

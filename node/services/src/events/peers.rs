@@ -12,6 +12,7 @@ use umbel_core::{
 };
 use umbel_media::{Media, MediaError};
 
+use super::handover::AdoptFiles;
 use crate::cluster::{
     ClusterService,
     rpc::{NodeRpc, requests},
@@ -41,7 +42,8 @@ impl ClusterService {
                 },
             };
             // The node was removed, or belongs to the cluster whose backup was restored.
-            if !self.0.control_plane.map().nodes.contains_key(&node) {
+            let map = self.0.control_plane.map();
+            if !map.nodes.contains_key(&node) || map.is_removed(node) {
                 return Err(MediaError::Gone);
             }
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -68,6 +70,7 @@ requests! {
     enum MediaRequest -> MediaResponse {
         Read(ReadMedia) since V0_2,
         Collect(CollectMedia) since V0_2,
+        Adopt(AdoptFiles) since V0_3,
     }
 }
 
@@ -77,6 +80,7 @@ responses! {
         Chunk(Bytes),
         Gone,
         Collected(()),
+        Adopted(u64),
     }
 }
 
@@ -89,7 +93,7 @@ impl Variant<MediaResponse> for Option<Bytes> {
         match response {
             MediaResponse::Chunk(chunk) => Some(Some(chunk)),
             MediaResponse::Gone => Some(None),
-            MediaResponse::Collected(()) => None,
+            MediaResponse::Collected(()) | MediaResponse::Adopted(_) => None,
         }
     }
 }

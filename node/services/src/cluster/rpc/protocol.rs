@@ -15,6 +15,7 @@ use crate::{
         SendDirect,
     },
     cluster::{
+        handover::{GetHandover, HandoverStatus},
         rebalance::ShedConnections,
         report::NodeReport,
         service::{FindCertificateClients, GetReport},
@@ -25,7 +26,10 @@ use crate::{
     },
     events::peers::{MediaRequest, MediaResponse},
     feed::peers::{EventBatch, PollFeed},
-    history::service::QueryHistory,
+    history::{
+        inherited::{InheritedRequest, InheritedResponse},
+        service::QueryHistory,
+    },
     sinks::rpc::{SinkRequest, SinkResponse},
 };
 
@@ -50,6 +54,8 @@ requests! {
         Media(MediaRequest) since V0_2,
         Usage(GetUsage) since V0_3,
         ShedConnections(ShedConnections) since V0_3,
+        Handover(GetHandover) since V0_3,
+        Inherited(InheritedRequest) since V0_3,
     }
 }
 
@@ -72,5 +78,7 @@ responses! {
         Media(MediaResponse),
         Usage(Vec<(Timestamp, Usage)>),
         Disconnected(u64),
+        Handover(HandoverStatus),
+        Inherited(InheritedResponse),
     }
 }

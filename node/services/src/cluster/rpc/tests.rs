@@ -466,7 +466,7 @@ fn media_encoding_is_stable() {
     assert_encoding(&NodeRequest::Media(read), "1000010200030405");
     assert_encoding(
         &NodeRequest::Media(MediaRequest::Collect(CollectMedia)),
-        "1001",
+        "1101",
     );
     assert_encoding(
         &NodeResponse::Media(MediaResponse::Chunk("a".into())),
@@ -507,4 +507,66 @@ fn rebalance_encoding_is_stable() {
     };
     assert_encoding(&NodeRequest::ShedConnections(request), "12070200010161");
     assert_encoding(&NodeResponse::Disconnected(7), "0f07");
+}
+
+#[test]
+fn handover_encoding_is_stable() {
+    use umbel_core::events::{FileId, MediaFile, MediaLocation, Replacement};
+
+    use crate::{
+        cluster::handover::{GetHandover, HandoverStatus},
+        events::handover::AdoptFiles,
+        history::inherited::{InheritedRequest, InheritedResponse, SealCopy, WriteCopy},
+        sinks::handover::AcceptRecords,
+    };
+
+    assert_encoding(&NodeRequest::Handover(GetHandover), "13");
+    let status = HandoverStatus {
+        is_leaving: true,
+        progress: Some("a".to_owned()),
+        error: None,
+    };
+    assert_encoding(&NodeResponse::Handover(status), "100101016100");
+    let (origin, path) = (NodeId(2), "a".to_owned());
+    let files = [(path.clone(), 5)].into();
+    let write = WriteCopy {
+        origin,
+        path,
+        offset: 3,
+        chunk: "b".into(),
+        bytes_left: 4,
+    };
+    assert_encoding(
+        &NodeRequest::Inherited(InheritedRequest::Write(write)),
+        "140102016103016204",
+    );
+    let seal = InheritedRequest::Seal(SealCopy { origin, files });
+    assert_encoding(&NodeRequest::Inherited(seal), "14020201016105");
+    assert_encoding(
+        &NodeResponse::Inherited(InheritedResponse::Done(())),
+        "1001",
+    );
+    let accept = AcceptRecords {
+        sink: "s".parse().expect("a name"),
+        created: 2,
+        records: vec!["b".into()],
+        are_dead_letters: true,
+    };
+    assert_encoding(
+        &NodeRequest::Sinks(SinkRequest::Accept(accept)),
+        "0e0401730201016201",
+    );
+    let (id, place) = (FileId { at: NOW, nonce: 2 }, MediaLocation::Node(NodeId(3)));
+    let file = Replacement {
+        event: 5,
+        old: MediaFile { id, place },
+        attachments: [].into(),
+    };
+    let files = vec![(client().as_device().expect("a device ID"), file)];
+    let adopt = MediaRequest::Adopt(AdoptFiles {
+        shard: ShardId(4),
+        files,
+    });
+    assert_encoding(&NodeRequest::Media(adopt), "100204010161050602000300");
+    assert_encoding(&NodeResponse::Media(MediaResponse::Adopted(7)), "0d0307");
 }
