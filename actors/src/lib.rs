@@ -87,5 +87,8 @@ pub use rollouts::client::{Executions, RolloutProgress};
 pub use router::{FleetRouter, Superseded, Timing};
 pub use search::{query::PAGE_MAX, rpc::SortedPage};
 pub use sites::client::SiteStore;
-pub use streams::client::{StreamStatuses, TapOutcome};
+pub use streams::{
+    client::{StreamStatuses, TapOutcome},
+    receipt::{Receipt, Writes},
+};
 pub use upkeep::recovery::RecoveryStats;

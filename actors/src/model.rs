@@ -66,11 +66,14 @@ pub enum Refused {
     /// identify their connection.
     #[error("a newer connection of the client took over")]
     Superseded,
+    /// History or a sink's spool did not confirm a report. Never sent between nodes.
+    #[error("the report could not be written to history or to a sink's spool")]
+    NotStored,
 }
 
 impl Refused {
     /// Every reason, in the order of their labels.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Overloaded,
         Self::TooManyInFlight,
         Self::NotOwner,
@@ -84,6 +87,7 @@ impl Refused {
         Self::TooLarge,
         Self::Unavailable,
         Self::Superseded,
+        Self::NotStored,
     ];
 
     /// Returns `true` if a retry on this node can succeed without operator action.
@@ -94,6 +98,7 @@ impl Refused {
             | Self::StorageFull
             | Self::Restarting
             | Self::Unreadable
+            | Self::NotStored
             | Self::Unknown => true,
             Self::NotOwner
             | Self::Quarantined

@@ -39,7 +39,7 @@ fn reports_reach_the_next_owner_and_basic_ingest_no_subscriber() {
     assert_eq!(
         publisher.publish(&ingest, r#"{"t":3}"#),
         0,
-        "the publisher does not wait for an owner"
+        "the acknowledgment waits for the next owner"
     );
     arrives(3.0);
     let statuses = witness.get("/api/v1/stream-status").unwrap();

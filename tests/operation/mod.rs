@@ -6,6 +6,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod acknowledged_reports;
 mod alerts;
 mod api;
 mod catalog;

@@ -19,14 +19,17 @@ use tokio::{
 };
 use umbel_core::{
     controllers::{Frame, MissingKey, MissingMetadata, SensorTopic, Snapshot, decode},
-    message::{Message, Qos},
-    streams::{DecodeError, F2_SENSORS, SpoolFuture},
+    message::Message,
+    streams::{DecodeError, F2_SENSORS, NotStored},
 };
 
 use crate::{
     metrics::CONTROLLER_UNKNOWN,
     router::Inner,
-    streams::registry::{DropReason, RunningStream},
+    streams::{
+        receipt::Writes,
+        registry::{DropReason, RunningStream},
+    },
 };
 
 /// Queue capacity: about 20,000 frames per second for five seconds without any owner.
@@ -39,8 +42,9 @@ const LINGER: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum time a frame occupies the queue while a shard has no owner.
 const AGE_MAX: Duration = Duration::from_mins(1);
-/// Maximum time the publisher waits. The frame is still decoded afterwards.
-const DECODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time the publisher waits before its message is rejected. The frame is still decoded
+/// afterwards.
+const DECODE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The frames of a gateway that are not decoded yet.
 #[derive(Default)]
@@ -55,7 +59,8 @@ struct QueuedFrame {
     topic: SensorTopic,
     message: Message,
     bytes: usize,
-    decoded: oneshot::Sender<Option<SpoolFuture>>,
+    /// Set if the publisher waits.
+    decoded: Option<oneshot::Sender<Writes>>,
 }
 
 impl FrameQueue {
@@ -87,43 +92,44 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
 }
 
 impl Inner {
-    /// Queues a frame, or counts it as dropped. The acknowledgment must wait for the returned
-    /// future.
+    /// Queues a frame, or counts it as dropped.
     pub(crate) fn queue_frame(
         &self,
         running: &RunningStream,
         topic: SensorTopic,
         message: &Message,
-    ) -> Option<SpoolFuture> {
+        writes: &mut Writes,
+    ) {
         let bytes = size_of::<QueuedFrame>() + message.topic.len() + message.payload.len();
         if !self.supports_streams() {
             running.meter.dropped(message, DropReason::OlderRelease);
-            return None;
+            return;
         }
         if self.frames.bytes.load(Relaxed) + bytes > BYTES_MAX {
             running.meter.dropped(message, DropReason::QueueFull);
-            return None;
+            // A write that is dropped fails, so the publisher gets no acknowledgment.
+            return drop(writes.add_history_write());
         }
         let (decoded, told) = oneshot::channel();
         let mut message = message.clone();
         // Copy the payload, which may keep its connection's whole buffer alive.
         message.payload = message.payload.to_vec().into();
-        let is_awaited = message.qos > Qos::AtMostOnce;
         self.frames.bytes.fetch_add(bytes, Relaxed);
         self.frames.waiting.lock().push(QueuedFrame {
             topic,
             message,
             bytes,
-            decoded,
+            decoded: writes.is_awaited.then_some(decoded),
         });
         self.frames.has_work.notify_one();
-        is_awaited.then(|| -> SpoolFuture {
-            Box::pin(async move {
-                if let Ok(Ok(Some(spooled))) = timeout(DECODE_TIMEOUT, told).await {
-                    spooled.await;
+        if writes.is_awaited {
+            writes.spooled.push(Box::pin(async move {
+                match timeout(DECODE_TIMEOUT, told).await {
+                    Ok(Ok(writes)) => writes.wait().await,
+                    Ok(Err(_)) | Err(_) => Err(NotStored),
                 }
-            })
-        })
+            }));
+        }
     }
 
     /// Returns the frames whose metadata was unavailable.
@@ -182,9 +188,11 @@ impl Inner {
         if let Some(DecodeError::Metadata { label, .. }) = &frame.decoded.error {
             counter!(CONTROLLER_UNKNOWN, "what" => *label).increment(1);
         }
-        let spooled =
-            self.dispatch_decoded(running, &one.message, frame.decoded, frame.ids.as_ref());
+        let (ids, mut writes) = (frame.ids.as_ref(), Writes::new(one.decoded.is_some()));
+        self.dispatch_decoded(running, &one.message, frame.decoded, ids, &mut writes);
         self.frames.bytes.fetch_sub(one.bytes, Relaxed);
-        drop(one.decoded.send(spooled));
+        if let Some(decoded) = one.decoded {
+            drop(decoded.send(writes));
+        }
     }
 }

@@ -170,6 +170,7 @@ impl LocalFleet {
             | Refused::StorageFull
             | Refused::Quarantined
             | Refused::NotListed
+            | Refused::NotStored
             | Refused::Unreadable => ShadowError::internal(),
             // The client's current connection did not send this request.
             Refused::Superseded => return,

@@ -1,10 +1,10 @@
 //! Routes heartbeats of connectionless devices to their shard owners.
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 use umbel_core::{
     device::{Announcement, Heartbeat},
     ids::{DeviceId, NodeId},
+    streams::NotStored,
 };
 use umbel_storage::PeerError;
 
@@ -27,7 +27,7 @@ impl FleetRouter {
     }
 
     /// Records a heartbeat with an optional JSON object as payload. Returns `None` if the device
-    /// does not exist.
+    /// does not exist. Succeeds only after its reports are in history and in the spools.
     ///
     /// Sends at most one request and does not wait for a failover. The device will send another
     /// heartbeat, and a whole fleet waiting here would block other requests.
@@ -59,7 +59,8 @@ impl FleetRouter {
             Route::Unavailable => Err(Refused::Unavailable),
         };
         if matches!(noted, Ok(Some(_))) {
-            join_all(inner.tap_heartbeat(device, words)).await;
+            let stored = inner.tap_heartbeat(device, words).wait().await;
+            stored.map_err(|NotStored| Refused::NotStored)?;
         }
         noted.map_err(|why| {
             // A heartbeat is safe to retry whatever its outcome.

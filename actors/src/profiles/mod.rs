@@ -91,9 +91,8 @@ impl FleetRouter {
             .iter()
             .find(|one| one.stream.name == profile.stream.name)
         {
-            tapped
-                .spooled
-                .extend(self.0.dispatch_decoded(running, message, decoded, None));
+            self.0
+                .dispatch_decoded(running, message, decoded, None, &mut tapped.writes);
         }
         tapped.committed =
             device.and_then(|device| self.commit(profile, device, meant, message, author));

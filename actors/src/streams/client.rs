@@ -10,12 +10,13 @@ use umbel_core::{
     ids::{DeviceId, NodeId},
     message::{Message, Qos},
     streams::{
-        Author, Decoded, F2_SENSORS, Latest, RowIds, SinkPort, SpoolFuture, Status, StreamOutput,
+        Author, Decoded, F2_SENSORS, Latest, RowIds, SinkPort, Status, StreamOutput,
         parse_basic_ingest,
     },
 };
 
 use super::{
+    receipt::Writes,
     registry::RunningStream,
     rpc::{ForwardReports, GetLatestValues, GetStreamStatuses},
 };
@@ -32,8 +33,8 @@ pub struct TapOutcome {
     pub is_taken: bool,
     /// The message reached a stream through basic ingest and is not delivered to subscribers.
     pub is_consumed: bool,
-    /// Spool writes that the acknowledgment waits for.
-    pub spooled: Vec<SpoolFuture>,
+    /// The writes that the acknowledgment waits for.
+    pub writes: Writes,
     /// The profile's commit, which the acknowledgment also waits for.
     pub committed: Option<crate::Committed>,
 }
@@ -61,14 +62,17 @@ impl FleetRouter {
     /// message costs one comparison per stream topic.
     pub fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
         let inner = &self.0;
-        let mut tapped = TapOutcome::default();
+        // A will or a message of the cluster has no publisher that could send it again.
+        let is_awaited = message.qos > Qos::AtMostOnce && !matches!(author, Author::Unverified);
+        let mut tapped = TapOutcome {
+            writes: Writes::new(is_awaited),
+            ..TapOutcome::default()
+        };
         let streams = inner.fleet.common.streams.all();
         for running in streams.iter().filter(|one| !one.stream.is_disabled) {
             if let Some(decoded) = running.stream.decode_message(message, author) {
                 tapped.is_taken = true;
-                tapped
-                    .spooled
-                    .extend(inner.dispatch_decoded(running, message, decoded, None));
+                inner.dispatch_decoded(running, message, decoded, None, &mut tapped.writes);
             }
         }
         self.interpret(message, author, &mut tapped);
@@ -77,9 +81,7 @@ impl FleetRouter {
             && !running.stream.is_disabled
         {
             tapped.is_taken = true;
-            tapped
-                .spooled
-                .extend(inner.queue_frame(running, topic, message));
+            inner.queue_frame(running, topic, message, &mut tapped.writes);
         }
         if let Some((rule, _)) = parse_basic_ingest(&message.topic) {
             if !tapped.is_taken {
@@ -91,6 +93,7 @@ impl FleetRouter {
         }
         let sinks = inner.sinks.get();
         tapped
+            .writes
             .spooled
             .extend(sinks.and_then(|sinks| sinks.tap(message)));
         tapped
@@ -136,11 +139,7 @@ impl Inner {
     }
 
     /// Passes a heartbeat payload to streams as a message on the device's heartbeat topic.
-    pub(crate) fn tap_heartbeat(
-        &self,
-        device: &DeviceId,
-        said: Option<String>,
-    ) -> Vec<SpoolFuture> {
+    pub(crate) fn tap_heartbeat(&self, device: &DeviceId, said: Option<String>) -> Writes {
         let common = &self.fleet.common;
         let topic = format!("umbel/devices/{device}/heartbeat");
         let payload = said.map_or_else(|| "{}".into(), Into::into);
@@ -150,16 +149,12 @@ impl Inner {
         let wanting = streams
             .iter()
             .filter(|one| one.stream.accepts_heartbeats() && !one.stream.is_disabled);
-        wanting
-            .filter_map(|one| {
-                self.dispatch_decoded(
-                    one,
-                    &message,
-                    one.stream.decode_heartbeat(device, &message),
-                    None,
-                )
-            })
-            .collect()
+        let mut writes = Writes::new(true);
+        for one in wanting {
+            let decoded = one.stream.decode_heartbeat(device, &message);
+            self.dispatch_decoded(one, &message, decoded, None, &mut writes);
+        }
+        writes
     }
 
     pub(crate) fn dispatch_decoded(
@@ -168,7 +163,8 @@ impl Inner {
         message: &Message,
         decoded: Decoded,
         ids: Option<&RowIds>,
-    ) -> Option<SpoolFuture> {
+        writes: &mut Writes,
+    ) {
         running.meter.record_message(message, &decoded);
         let offer = StreamOutput {
             stream: &running.stream.name,
@@ -179,10 +175,12 @@ impl Inner {
             ids,
         };
         let spooled = self.sinks.get().and_then(|sinks| sinks.offer(offer));
+        writes.spooled.extend(spooled);
+        let is_for_history = running.stream.keeps_history;
         for report in decoded.reports {
-            self.enqueue(report, running.stream.keeps_history);
+            let write = is_for_history.then(|| writes.add_history_write());
+            self.enqueue(report, is_for_history, write.flatten());
         }
-        spooled
     }
 
     async fn fetch_statuses(&self, node: NodeId) -> Option<BTreeMap<String, Status>> {

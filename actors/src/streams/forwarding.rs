@@ -2,7 +2,8 @@
 //!
 //! Each shard has at most one batch in flight, which is retried until an owner accepts it. This
 //! keeps a device's reports in order, and a shard without an owner blocks no other shard.
-//! Publishers do not wait for forwarding, and queued reports are lost when the process exits.
+//! A QoS 1 publisher waits until the owner's history has its reports, so a process that exits loses
+//! only reports that it has not acknowledged.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -18,16 +19,17 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::JoinSet,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use umbel_core::{
     ids::{NodeId, ShardId},
-    streams::Report,
+    streams::{NotStored, Report},
 };
 
 use super::{
+    receipt::PendingWrite,
     registry::DropReason,
-    rpc::{Batch, ForwardReports, Forwarded, StreamRequest},
+    rpc::{Batch, ForwardReports, Forwarded, StoreOutcome, StoreReports, StreamRequest},
 };
 use crate::{
     metrics::STREAM_QUEUE_BYTES,
@@ -43,8 +45,17 @@ const BATCH_BYTES: usize = 2 << 20;
 /// Size at which a message to another node is sent. Far below the link's limit, so that other
 /// requests can interleave.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Delay between rounds, so that batches fill. The first report after an idle period does not wait.
+/// Delay between rounds while no publisher waits, so that batches fill. The first report after an
+/// idle period does not wait.
 const LINGER: Duration = Duration::from_millis(20);
+/// Maximum delay of a round that publishers wait for.
+const AWAITED_LINGER: Duration = Duration::from_millis(10);
+/// A pause of this length in the arrivals ends that delay.
+const ARRIVAL_GAP: Duration = Duration::from_millis(1);
+/// Time after which a waiting publisher gets an error. It covers a failover. The report stays queued.
+const STORE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Capacity for waiters that an idle queue keeps.
+const WAITERS_KEPT: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A gateway's report queues, one per shard.
@@ -53,6 +64,9 @@ pub(crate) struct ReportQueues {
     /// Size of all reports that no owner has accepted yet.
     bytes: AtomicUsize,
     has_work: Notify,
+    /// Number of reports that publishers have begun to wait for since the last round.
+    awaited: AtomicUsize,
+    has_awaited: Notify,
 }
 
 #[derive(Default)]
@@ -65,9 +79,26 @@ struct ShardQueue {
     /// Size of that batch plus the queued reports.
     bytes: usize,
     is_under_way: bool,
+    /// Number of reports that have left `waiting`.
+    dequeued: usize,
+    /// Oldest first.
+    waiters: VecDeque<Waiter>,
+}
+
+/// A publisher that waits for one report.
+struct Waiter {
+    /// Number of reports that were queued before it.
+    position: usize,
+    deadline: Instant,
+    write: PendingWrite,
 }
 
 impl ShardQueue {
+    fn is_batch_awaited(&self) -> bool {
+        let first = self.waiters.front();
+        first.is_some_and(|first| first.position < self.dequeued)
+    }
+
     fn has_work(&self) -> bool {
         !self.is_under_way && self.bytes > 0
     }
@@ -79,6 +110,8 @@ impl ReportQueues {
             lanes: (0..shards).map(|_| Mutex::default()).collect(),
             bytes: AtomicUsize::new(0),
             has_work: Notify::new(),
+            awaited: AtomicUsize::new(0),
+            has_awaited: Notify::new(),
         }
     }
 
@@ -91,21 +124,80 @@ impl ReportQueues {
         lane.expect("each shard has a queue")
     }
 
-    /// Completes a shard's in-flight batch. `again` holds the batch if it must be retried.
-    fn complete_batch(&self, shard: ShardId, again: Option<Batch>) {
+    /// Completes a shard's in-flight batch, and passes the result to its publishers.
+    fn complete_batch(&self, shard: ShardId, result: Result<(), NotStored>) {
         let mut lane = self.shard_queue(shard).lock();
-        if again.is_none() {
-            let done = std::mem::take(&mut lane.batch_bytes);
-            lane.bytes -= done;
-            self.bytes.fetch_sub(done, Relaxed);
-        }
-        lane.again = again;
+        let done = std::mem::take(&mut lane.batch_bytes);
+        lane.bytes -= done;
+        self.bytes.fetch_sub(done, Relaxed);
         lane.is_under_way = false;
+        let end = lane.dequeued;
+        while let Some(waiter) = lane.waiters.pop_front_if(|one| one.position < end) {
+            waiter.write.complete(result);
+        }
+        if !lane.waiters.is_empty() {
+            self.note_awaited();
+        } else if lane.waiters.capacity() > WAITERS_KEPT {
+            lane.waiters = VecDeque::new();
+        }
         // Also wake the task when all queues are empty, so that it updates the gauge.
         if lane.has_work() || self.is_empty() {
             self.has_work.notify_one();
         }
     }
+
+    /// Returns an in-flight batch to its queue.
+    fn retry_batch(&self, batch: Batch) {
+        let mut lane = self.shard_queue(batch.shard).lock();
+        lane.again = Some(batch);
+        lane.is_under_way = false;
+        self.has_work.notify_one();
+    }
+
+    fn note_awaited(&self) {
+        if self.awaited.fetch_add(1, Relaxed) == 0 {
+            self.has_awaited.notify_one();
+        }
+    }
+
+    /// Waits for the next round to fill. `last_awaited` is the count of the previous round.
+    ///
+    /// A client that waits for each acknowledgment gains nothing from a delay. So a single report
+    /// leaves at once, and several wait only while more keep arriving.
+    async fn linger(&self, last_awaited: usize) {
+        let is_awaited = async {
+            while self.awaited.load(Relaxed) == 0 {
+                self.has_awaited.notified().await;
+            }
+        };
+        if timeout(LINGER, is_awaited).await.is_err() {
+            return;
+        }
+        let (began, mut seen) = (Instant::now(), usize::from(last_awaited <= 1));
+        while began.elapsed() < AWAITED_LINGER && self.awaited.load(Relaxed) > seen {
+            seen = self.awaited.load(Relaxed);
+            sleep(ARRIVAL_GAP).await;
+        }
+    }
+
+    /// Fails the waiting publishers. Returns the number of reports that no owner has accepted.
+    fn abandon(&self) -> usize {
+        let count = |lane: &Mutex<ShardQueue>| {
+            let mut lane = lane.lock();
+            lane.waiters.clear();
+            lane.waiting.len() + lane.again.as_ref().map_or(0, |batch| batch.reports.len())
+        };
+        self.lanes.iter().map(count).sum()
+    }
+}
+
+/// The batches of one request to an owner.
+#[derive(Default)]
+struct Shipment {
+    batches: Vec<Batch>,
+    bytes: usize,
+    /// A publisher waits for one of the batches.
+    is_awaited: bool,
 }
 
 /// Sends queued reports until stopped.
@@ -116,15 +208,23 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             gauge!(STREAM_QUEUE_BYTES).set(as_gauge(inner.reports.bytes.load(Relaxed)));
             inner.reports.has_work.notified().await;
             while sendings.try_join_next().is_some() {}
-            for (owner, batches) in inner.dispatch_batches() {
-                sendings.spawn(Arc::clone(&inner).send_batches(owner, batches));
+            let awaited = inner.reports.awaited.swap(0, Relaxed);
+            for (owner, shipment) in inner.dispatch_batches() {
+                sendings.spawn(Arc::clone(&inner).send_batches(owner, shipment));
             }
-            sleep(LINGER).await;
+            inner.reports.linger(awaited).await;
         }
     };
     tokio::select! {
         () = forwarding => {},
         _ = stopped.changed() => {},
+    }
+    let reports = inner.reports.abandon();
+    if reports > 0 {
+        tracing::warn!(
+            reports,
+            "stopping with unacknowledged reports that no shard owner has accepted"
+        );
     }
 }
 
@@ -133,8 +233,14 @@ fn as_gauge(bytes: usize) -> u32 {
 }
 
 impl Inner {
-    /// Queues a report for the owner of its device, or counts it as dropped.
-    pub(super) fn enqueue(&self, report: Report, is_for_history: bool) {
+    /// Queues a report for the owner of its device, or counts it as dropped. `write` completes when
+    /// the report is in history.
+    pub(super) fn enqueue(
+        &self,
+        report: Report,
+        is_for_history: bool,
+        write: Option<PendingWrite>,
+    ) {
         let queues = &self.reports;
         let bytes = report.bytes();
         let mut lane = queues
@@ -155,25 +261,36 @@ impl Inner {
         }
         lane.bytes += bytes;
         queues.bytes.fetch_add(bytes, Relaxed);
+        if let Some(write) = write {
+            let waiter = Waiter {
+                position: lane.dequeued + lane.waiting.len(),
+                deadline: Instant::now() + STORE_TIMEOUT,
+                write,
+            };
+            lane.waiters.push_back(waiter);
+            queues.note_awaited();
+        }
         lane.waiting.push_back(Forwarded {
             report,
             is_for_history,
         });
     }
 
-    /// Delivers batches to local shards and returns the messages for other nodes.
-    fn dispatch_batches(&self) -> Vec<(NodeId, Vec<Batch>)> {
-        let mut full = Vec::new();
-        let mut open = BTreeMap::<NodeId, (usize, Vec<Batch>)>::new();
+    /// Takes the next batch of each shard, and groups the batches by owner.
+    fn dispatch_batches(&self) -> Vec<(NodeId, Shipment)> {
+        let (mut full, now) = (Vec::new(), Instant::now());
+        let mut open = BTreeMap::<NodeId, Shipment>::new();
         for shard in self.fleet.shards.iter() {
-            let Some((batch, bytes)) = self.next_batch(shard.id) else {
+            let Some((batch, bytes, is_awaited)) = self.next_batch(shard.id, now) else {
                 continue;
             };
-            match self.find_route(shard) {
-                Route::Local => self
-                    .reports
-                    .complete_batch(shard.id, self.fleet.ingest(batch).err()),
-                Route::Unavailable => self.reports.complete_batch(shard.id, Some(batch)),
+            let owner = match self.find_route(shard) {
+                // A shard that is still loading would reject the batch.
+                Route::Local if shard.term().is_ok() => self.me,
+                Route::Local | Route::Unavailable => {
+                    self.reports.retry_batch(batch);
+                    continue;
+                },
                 Route::Remote(_) if !self.supports_streams() => {
                     for one in &batch.reports {
                         self.fleet
@@ -181,32 +298,37 @@ impl Inner {
                             .streams
                             .dropped(&one.report, DropReason::OlderRelease);
                     }
-                    self.reports.complete_batch(shard.id, None);
+                    // Release 0.1 has no history, so its clients must not notice.
+                    self.reports.complete_batch(shard.id, Ok(()));
+                    continue;
                 },
-                Route::Remote(owner) => {
-                    let (total, batches) = open.entry(owner.node).or_default();
-                    *total += bytes;
-                    batches.push(batch);
-                    if *total >= MESSAGE_BYTES {
-                        full.extend(open.remove_entry(&owner.node));
-                    }
-                },
+                Route::Remote(owner) => owner.node,
+            };
+            let shipment = open.entry(owner).or_default();
+            shipment.bytes += bytes;
+            shipment.is_awaited |= is_awaited;
+            shipment.batches.push(batch);
+            if shipment.bytes >= MESSAGE_BYTES {
+                full.extend(open.remove_entry(&owner));
             }
         }
-        let all = full.into_iter().chain(open);
-        all.map(|(owner, (_, batches))| (owner, batches)).collect()
+        full.extend(open);
+        full
     }
 
-    /// Returns a shard's next batch and its size. The batch is in flight until
-    /// `ReportQueues::complete_batch` is called.
-    fn next_batch(&self, shard: ShardId) -> Option<(Batch, usize)> {
+    /// Returns a shard's next batch, its size, and whether a publisher waits for it. The batch is
+    /// in flight until it is completed or returned for a retry.
+    fn next_batch(&self, shard: ShardId, now: Instant) -> Option<(Batch, usize, bool)> {
         let mut lane = self.reports.shard_queue(shard).lock();
         if !lane.has_work() {
             return None;
         }
+        while let Some(late) = lane.waiters.pop_front_if(|one| one.deadline <= now) {
+            late.write.complete(Err(NotStored));
+        }
         lane.is_under_way = true;
         if let Some(again) = lane.again.take() {
-            return Some((again, lane.batch_bytes));
+            return Some((again, lane.batch_bytes, lane.is_batch_awaited()));
         }
         let (mut count, mut bytes) = (0, 0);
         for one in &lane.waiting {
@@ -217,42 +339,78 @@ impl Inner {
             bytes += one.report.bytes();
         }
         lane.batch_bytes = bytes;
+        lane.dequeued += count;
         let reports = lane.waiting.drain(..count).collect();
         if lane.waiting.is_empty() {
             lane.waiting.shrink_to(2 * count);
         }
         let id = self.new_call().id;
-        Some((Batch { id, shard, reports }, bytes))
+        Some((Batch { id, shard, reports }, bytes, lane.is_batch_awaited()))
     }
 
-    async fn send_batches(self: Arc<Self>, owner: NodeId, batches: Vec<Batch>) {
-        let began = Instant::now();
+    async fn send_batches(self: Arc<Self>, owner: NodeId, shipment: Shipment) {
+        if owner == self.me {
+            return self.ingest_locally(shipment).await;
+        }
+        let (began, batches) = (Instant::now(), shipment.batches);
+        // An owner of release 0.2 can only confirm that it has received the reports.
+        let is_awaited = shipment.is_awaited && self.supports::<StoreReports>();
         // Unlike `call_node`, this keeps the request, so that a retry needs no copy of the batches.
-        let request = ForwardReports { batches }.into_request();
+        let request = if is_awaited {
+            StoreReports { batches }.into_request()
+        } else {
+            ForwardReports { batches }.into_request()
+        };
         let response = self.peers.call(owner, &request, self.timing.deadline).await;
-        let refused = response
-            .ok()
-            .and_then(|response| response.into_reply::<ForwardReports>().ok());
+        let outcome = response.ok().and_then(|response| {
+            if is_awaited {
+                return response.into_reply::<StoreReports>().ok();
+            }
+            let retry = response.into_reply::<ForwardReports>().ok()?;
+            let failed = Vec::new();
+            Some(StoreOutcome { retry, failed })
+        });
         let FleetRequest::Streams(request) = request else {
             return;
         };
-        let StreamRequest::Forward(ForwardReports { batches }) = *request else {
+        let (StreamRequest::Forward(ForwardReports { batches })
+        | StreamRequest::Store(StoreReports { batches })) = *request
+        else {
             return;
         };
-        let is_again = |batch: &Batch| {
-            refused
-                .as_ref()
-                .is_none_or(|shards| shards.contains(&batch.shard))
-        };
-        let (again, taken): (Vec<_>, Vec<_>) = batches.into_iter().partition(is_again);
-        for batch in taken {
-            self.reports.complete_batch(batch.shard, None);
+        let mut again = Vec::new();
+        for batch in batches {
+            match &outcome {
+                Some(outcome) if outcome.failed.contains(&batch.shard) => {
+                    self.reports.complete_batch(batch.shard, Err(NotStored));
+                },
+                Some(outcome) if !outcome.retry.contains(&batch.shard) => {
+                    self.reports.complete_batch(batch.shard, Ok(()));
+                },
+                Some(_) | None => again.push(batch),
+            }
         }
         if !again.is_empty() {
             sleep(RETRY_DELAY.saturating_sub(began.elapsed())).await;
         }
         for batch in again {
-            self.reports.complete_batch(batch.shard, Some(batch));
+            self.reports.retry_batch(batch);
+        }
+    }
+
+    async fn ingest_locally(&self, shipment: Shipment) {
+        let ingested = self.fleet.ingest(shipment.batches, shipment.is_awaited);
+        for batch in ingested.rejected {
+            self.reports.retry_batch(batch);
+        }
+        let deadline = Instant::now() + STORE_TIMEOUT;
+        for (shard, receipt) in ingested.accepted {
+            let stored = match receipt.result() {
+                Some(stored) => Ok(stored),
+                None => timeout_at(deadline, receipt.wait()).await,
+            };
+            self.reports
+                .complete_batch(shard, stored.unwrap_or(Err(NotStored)));
         }
     }
 }

@@ -12,6 +12,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
+use super::receipt::Receipt;
 use crate::rpc::RequestId;
 
 /// Maximum unregistered devices per shard. A client that may publish for others can invent any
@@ -45,19 +46,22 @@ pub(crate) struct LatestTable {
     deleted: HashSet<DeviceId>,
     swept_at: Timestamp,
     layouts: Layouts,
-    /// The last batch of each gateway.
-    taken: BTreeMap<NodeId, RequestId>,
+    /// The last batch of each gateway, and its history write.
+    taken: BTreeMap<NodeId, (RequestId, Receipt)>,
 }
 
 impl LatestTable {
-    /// Deduplicates batches. Each gateway has only one batch in flight.
-    pub(crate) fn is_new(&mut self, batch: RequestId) -> bool {
-        let last = self.taken.get(&batch.gateway);
-        let is_new = last.is_none_or(|last| last.boot != batch.boot || last.number < batch.number);
-        if is_new {
-            self.taken.insert(batch.gateway, batch);
+    /// Deduplicates batches. Each gateway has only one batch in flight. For a retry, returns the
+    /// receipt of the first attempt, whose write may be pending or may have failed.
+    pub(crate) fn deduplicate(&mut self, batch: RequestId, receipt: &Receipt) -> Option<Receipt> {
+        if let Some((last, first)) = self.taken.get(&batch.gateway)
+            && last.boot == batch.boot
+            && last.number >= batch.number
+        {
+            return Some(first.clone());
         }
-        is_new
+        self.taken.insert(batch.gateway, (batch, receipt.clone()));
+        None
     }
 
     /// Stores a report's values and returns the number of evicted metrics.

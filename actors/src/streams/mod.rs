@@ -4,6 +4,7 @@ pub(crate) mod client;
 pub(crate) mod forwarding;
 pub(crate) mod latest;
 mod owner;
+pub(crate) mod receipt;
 pub(crate) mod registry;
 pub(crate) mod rpc;
 #[cfg(test)]

@@ -5,16 +5,26 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
     device::Admission,
-    ids::{ClientId, DeviceId},
-    streams::{HistoryPort, Latest, LatestValues, Report, Stream},
+    ids::{ClientId, DeviceId, ShardId},
+    streams::{HistoryPort, Latest, LatestValues, OnStored, Report, Stream},
 };
 
 use super::{
     latest::Full,
+    receipt::Receipt,
     registry::DropReason,
     rpc::{Batch, Forwarded},
 };
 use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
+
+/// The result of [`LocalFleet::ingest`].
+#[derive(Default)]
+pub(crate) struct Ingested {
+    /// The batches of shards that this node does not serve.
+    pub(crate) rejected: Vec<Batch>,
+    /// The other shards, each with the history write of its batch.
+    pub(crate) accepted: Vec<(ShardId, Receipt)>,
+}
 
 impl LocalFleet {
     /// Replaces the running streams.
@@ -58,14 +68,48 @@ impl LocalFleet {
             .collect())
     }
 
-    /// Ingests a batch idempotently. Returns it if this node does not serve its shard.
-    pub(crate) fn ingest(&self, batch: Batch) -> Result<(), Batch> {
-        let Some(shard) = self
-            .shard_by_id(batch.shard)
-            .filter(|shard| shard.term().is_ok())
-        else {
-            return Err(batch);
-        };
+    /// Ingests batches idempotently, with one history write for all of them. Unless `is_awaited`,
+    /// history may delay the write, and the receipts do not wait for it.
+    pub(crate) fn ingest(&self, batches: Vec<Batch>, is_awaited: bool) -> Ingested {
+        let (mut ingested, receipt) = (Ingested::default(), Receipt::default());
+        let write = receipt.add();
+        let mut kept = Vec::with_capacity(batches.iter().map(|one| one.reports.len()).sum());
+        for batch in batches {
+            match self
+                .shard_by_id(batch.shard)
+                .filter(|shard| shard.term().is_ok())
+            {
+                Some(shard) => {
+                    let first = self.ingest_batch(&shard, batch, &receipt, &mut kept);
+                    let receipt = first.unwrap_or_else(|| receipt.clone());
+                    ingested.accepted.push((shard.id, receipt));
+                },
+                None => ingested.rejected.push(batch),
+            }
+        }
+        match self.common.history.get().filter(|_| !kept.is_empty()) {
+            Some(history) if is_awaited => {
+                let on_stored: OnStored = Box::new(|result| write.complete(result));
+                history.append(kept, Some(on_stored));
+            },
+            Some(history) => {
+                history.append(kept, None);
+                write.complete(Ok(()));
+            },
+            None => write.complete(Ok(())),
+        }
+        ingested
+    }
+
+    /// Updates the latest values, and adds the reports for history to `kept`. For a retry, only
+    /// returns the receipt of the first attempt.
+    fn ingest_batch(
+        &self,
+        shard: &Shard,
+        batch: Batch,
+        receipt: &Receipt,
+        kept: &mut Vec<Report>,
+    ) -> Option<Receipt> {
         // Do this before locking the values, which is last in the lock order.
         let registered = batch
             .reports
@@ -74,10 +118,9 @@ impl LocalFleet {
         let registered: Vec<_> = registered.collect();
         let is_open = self.common.config.rules.admission == Admission::Open;
         let streams = &self.common.streams;
-        let mut kept: Vec<Report> = Vec::with_capacity(batch.reports.len());
         let mut table = shard.latest.write();
-        if !table.is_new(batch.id) {
-            return Ok(());
+        if let Some(first) = table.deduplicate(batch.id, receipt) {
+            return Some(first);
         }
         for (
             Forwarded {
@@ -103,11 +146,7 @@ impl LocalFleet {
                 kept.push(report);
             }
         }
-        drop(table);
-        if let Some(history) = self.common.history.get().filter(|_| !kept.is_empty()) {
-            history.append(kept);
-        }
-        Ok(())
+        None
     }
 }
 

@@ -1,13 +1,15 @@
 //! RPC messages for reports and streams.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
 use umbel_core::{
     ids::{DeviceId, NodeId, ShardId},
-    streams::{Latest, Report, Status},
+    streams::{Latest, NotStored, Report, Status},
 };
 
+use super::owner::Ingested;
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -15,11 +17,15 @@ use crate::{
     rpc::{RequestId, Rpc, Target, macros::requests},
 };
 
+/// Maximum time that an owner holds a request while its history does not respond.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
+
 requests! {
     pub enum StreamRequest -> StreamResponse {
         Forward(ForwardReports) since V0_2,
         Latest(GetLatestValues) since V0_2,
         Statuses(GetStreamStatuses) since V0_2,
+        Store(StoreReports) since V0_3,
     }
 }
 
@@ -32,6 +38,7 @@ responses! {
         Latest(BTreeMap<String, Latest>),
         /// By stream.
         Statuses(BTreeMap<String, Status>),
+        Stored(StoreOutcome),
     }
 }
 
@@ -52,7 +59,7 @@ pub struct Batch {
     pub reports: Vec<Forwarded>,
 }
 
-/// Ingests these batches.
+/// Ingests these batches, and replies without waiting for history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForwardReports {
     pub batches: Vec<Batch>,
@@ -62,9 +69,44 @@ impl Rpc for ForwardReports {
     type Reply = Vec<ShardId>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let batches = self.batches.into_iter();
-        let refused = batches.filter_map(|batch| fleet.ingest(batch).err());
-        Ok(refused.map(|batch| batch.shard).collect())
+        let rejected = fleet.ingest(self.batches, false).rejected;
+        Ok(rejected.iter().map(|batch| batch.shard).collect())
+    }
+}
+
+/// Ingests these batches, and replies when their reports are in history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreReports {
+    pub batches: Vec<Batch>,
+}
+
+/// The shards whose batches are not in history.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreOutcome {
+    /// The node does not serve these shards, or its disk is stalled. The gateway retries.
+    pub retry: Vec<ShardId>,
+    /// History has dropped and counted reports of these shards.
+    pub failed: Vec<ShardId>,
+}
+
+impl Rpc for StoreReports {
+    type Reply = StoreOutcome;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let Ingested { rejected, accepted } = fleet.ingest(self.batches, true);
+        let mut outcome = StoreOutcome {
+            retry: rejected.iter().map(|batch| batch.shard).collect(),
+            failed: Vec::new(),
+        };
+        let deadline = Instant::now() + HISTORY_TIMEOUT;
+        for (shard, receipt) in accepted {
+            match timeout_at(deadline, receipt.wait()).await {
+                Ok(Ok(())) => {},
+                Ok(Err(NotStored)) => outcome.failed.push(shard),
+                Err(_stalled) => outcome.retry.push(shard),
+            }
+        }
+        Ok(outcome)
     }
 }
 

@@ -9,16 +9,19 @@ use umbel_core::{
     ids::{NodeId, ShardId},
     message::{Message, Qos},
     query::Query,
-    streams::{Author, Event, Failure, HistoryPort, Latest, Readings, Report, Status, TELEMETRY},
+    streams::{
+        Author, Event, Failure, HistoryPort, Latest, NotStored, OnStored, Readings, Report, Status,
+        TELEMETRY,
+    },
     time::Timestamp,
 };
 
 use super::rpc::{
-    Batch, ForwardReports, Forwarded, GetLatestValues, GetStreamStatuses, StreamRequest,
-    StreamResponse,
+    Batch, ForwardReports, Forwarded, GetLatestValues, GetStreamStatuses, StoreOutcome,
+    StoreReports, StreamRequest, StreamResponse,
 };
 use crate::{
-    Filter,
+    Filter, Receipt,
     heartbeats::cluster_tests::hex,
     ports::Clock as _,
     rpc::RequestId,
@@ -30,10 +33,11 @@ use crate::{
 
 /// The history of all nodes.
 #[derive(Default)]
-struct History(Mutex<Vec<Report>>);
+struct History(Mutex<Vec<Report>>, Mutex<Vec<OnStored>>);
 
 impl HistoryPort for History {
-    fn append(&self, reports: Vec<Report>) {
+    fn append(&self, reports: Vec<Report>, on_stored: Option<OnStored>) {
+        self.1.lock().extend(on_stored);
         self.0.lock().extend(reports);
     }
 }
@@ -68,6 +72,14 @@ fn publish(net: &TestCluster, node: u64, id: &str, payload: String) {
 
 fn report(net: &TestCluster, node: u64, id: &str, n: u32) {
     publish(net, node, id, format!(r#"{{"n":{n}}}"#));
+}
+
+/// Publishes a report of the device `d` with QoS 1.
+fn report_acknowledged(net: &TestCluster, node: u64) -> Receipt {
+    let (topic, payload) = ("umbel/devices/d/telemetry".to_owned(), r#"{"n":1}"#.into());
+    let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, net.clock.wall());
+    let tapped = net.router(node).tap(&message, Author::Trusted);
+    tapped.writes.history.expect("the publisher waits")
 }
 
 fn status(net: &TestCluster, node: u64) -> Status {
@@ -105,6 +117,40 @@ async fn reports_wait_for_an_owner_and_arrive_once_and_in_order() {
 }
 
 #[tokio::test]
+async fn a_publisher_gets_the_result_of_the_history_write_also_after_a_lost_response() {
+    let net = TestCluster::new(2).await;
+    let history = History::attach(&net, 2);
+    let mut sent = 0;
+    for gateway in [1, 2] {
+        for result in [Ok(()), Err(NotStored)] {
+            net.lose_next("reports", || {});
+            let receipt = report_acknowledged(&net, gateway);
+            sent += 1;
+            history.values(sent).await;
+            assert_eq!(receipt.result(), None);
+            let on_stored = history.1.lock().pop().expect("the owner waits");
+            on_stored(result);
+            assert_eq!(receipt.wait().await, result);
+        }
+    }
+    assert_eq!(history.0.lock().len(), sent, "a retry writes nothing");
+
+    net.node(1).nodes.set_oldest_release(Release::V0_2);
+    assert_eq!(report_acknowledged(&net, 1).wait().await, Ok(()));
+    assert!(history.1.lock().is_empty(), "an older owner cannot wait");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publisher_is_rejected_when_its_shard_stays_without_an_owner() {
+    let net = TestCluster::new(2).await;
+    let history = History::attach(&net, 2);
+    net.set_owner(shard("d"), None);
+    assert_eq!(report_acknowledged(&net, 1).wait().await, Err(NotStored));
+    net.set_owner(shard("d"), Some(2));
+    assert_eq!(history.values(1).await, [1.0]);
+}
+
+#[tokio::test]
 async fn a_shard_without_an_owner_fills_its_queue_and_not_that_of_the_others() {
     let net = TestCluster::new(2).await;
     let history = History::attach(&net, 2);
@@ -120,6 +166,7 @@ async fn a_shard_without_an_owner_fills_its_queue_and_not_that_of_the_others() {
     }
     let failure = status(&net, 1).last_failure.expect("a sample");
     assert!(failure.reason.contains("the queue for"), "{failure:?}");
+    assert_eq!(report_acknowledged(&net, 1).result(), Some(Err(NotStored)));
     report(&net, 1, &other, 7);
     assert_eq!(history.values(1).await, [7.0]);
 }
@@ -235,6 +282,7 @@ fn report_rpc_encoding_is_stable() {
             device: device("d"),
         }),
         StreamRequest::Statuses(GetStreamStatuses),
+        StreamRequest::Store(StoreReports { batches: vec![] }),
     ];
     let told = [
         StreamResponse::RejectedShards(vec![ShardId(3)]),
@@ -249,13 +297,18 @@ fn report_rpc_encoding_is_stable() {
             .into(),
         ),
         StreamResponse::Statuses([("s".to_owned(), status)].into()),
+        StreamResponse::Stored(StoreOutcome {
+            retry: vec![ShardId(3)],
+            failed: vec![ShardId(4)],
+        }),
     ];
     assert_eq!(
         asks.map(|ask| hex(&ask)),
         [
             "0001000000030101640173040502610a01000000000000f03f01016b027b7d01",
             "010164",
-            "02"
+            "02",
+            "0300"
         ]
     );
     assert_eq!(
@@ -263,7 +316,8 @@ fn report_rpc_encoding_is_stable() {
         [
             "000103",
             "01010161000000000000f03f04",
-            "0201017301020304010501060172000000"
+            "0201017301020304010501060172000000",
+            "0301030104"
         ]
     );
 }

@@ -31,7 +31,7 @@ pub use definition::{
 };
 pub use error::DecodeError;
 pub use latest::{Latest, LatestValues, Layouts, METRICS_MAX};
-pub use ports::{HistoryPort, RowIds, SinkPort, SpoolFuture, StreamOutput};
+pub use ports::{HistoryPort, NotStored, OnStored, RowIds, SinkPort, SpoolFuture, StreamOutput};
 pub use repair::repair_payload;
 pub use report::{
     EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, READINGS_MAX, ReadingError, Readings, Report,

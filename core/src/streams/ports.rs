@@ -5,9 +5,17 @@ use std::{future::Future, pin::Pin};
 use super::Report;
 use crate::{ids::DeviceId, message::Message};
 
-/// Resolves when a message has been spooled for its sinks, or dropped and counted. Infallible,
-/// because a sink never rejects a device's message. Dropping the future does not cancel the write.
-pub type SpoolFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// A message is not known to be on disk, so its publisher must get no acknowledgment. It may still
+/// be written, in whole or in part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotStored;
+
+/// Resolves when a message is in the spools of its sinks, or a full spool has applied its overflow
+/// policy. Dropping the future does not cancel the write.
+pub type SpoolFuture = Pin<Box<dyn Future<Output = Result<(), NotStored>> + Send>>;
+
+/// Receives the result of a history write. Must not block. Dropping it means [`NotStored`].
+pub type OnStored = Box<dyn FnOnce(Result<(), NotStored>) + Send>;
 
 /// A message that matched a stream, with its decoded reports.
 #[derive(Clone, Copy, Debug)]
@@ -54,5 +62,7 @@ pub trait SinkPort: Send + Sync {
 pub trait HistoryPort: Send + Sync {
     /// Appends reports of devices that this node owns, in arrival order per device. Must not block:
     /// overflow is dropped and counted. A report may be duplicated after a shard moves.
-    fn append(&self, reports: Vec<Report>);
+    ///
+    /// `on_stored` gets `Ok` once all reports would survive the death of the process.
+    fn append(&self, reports: Vec<Report>, on_stored: Option<OnStored>);
 }

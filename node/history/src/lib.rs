@@ -39,5 +39,5 @@ pub use query::{
     Bucket, Devices, Entry, FirstChange, LimitExceeded, Outage, Position, Query, QueryResult,
     Sample, Target, TimeRange,
 };
-pub use store::{Config, Environment, History};
+pub use store::{Appender, Config, Environment, History};
 pub use summary::Summary;

@@ -10,7 +10,10 @@ use std::{
 
 use metrics::counter;
 use parking_lot::{Condvar, Mutex, RwLock};
-use umbel_core::{streams::Readings, time::Timestamp};
+use umbel_core::{
+    streams::{NotStored, OnStored, Readings},
+    time::Timestamp,
+};
 
 use crate::{
     codec::{batch::Batch, column::Number},
@@ -25,8 +28,7 @@ use crate::{
 
 /// Queue limit per table: about twenty seconds at 33,000 reports per second.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// Batching delay after each write cycle. A process crash can lose this much data, plus the cycle
-/// in progress.
+/// Batching delay after each write cycle. A caller that waits for its records ends the delay.
 const LINGER: Duration = Duration::from_millis(20);
 /// Maximum time that a query waits for journal replay after startup.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -106,10 +108,12 @@ enum State {
     Stopped,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Queue {
     /// Samples, changes, events.
     batches: [Batch; 3],
+    /// The callers that wait for `batches`, with the tables that each has written to.
+    waiters: Vec<([bool; 3], OnStored)>,
     /// Reusable buffer for encoding a record body.
     scratch: Vec<u8>,
     state: State,
@@ -124,7 +128,7 @@ struct Queue {
 impl Queue {
     /// Returns whether a caller is blocked on the writer.
     const fn is_urgent(&self) -> bool {
-        self.is_stopping || self.settles_asked > self.settles_done
+        self.is_stopping || self.settles_asked > self.settles_done || !self.waiters.is_empty()
     }
 }
 
@@ -164,48 +168,42 @@ impl History {
         })
     }
 
-    /// Records the readings that a device measured at time `at`. Never waits for the disk: if the
-    /// queue is full, the report is dropped and counted.
-    pub fn record(&self, device: &str, at: Timestamp, received: Timestamp, readings: &Readings) {
-        if readings.is_empty() {
-            return;
-        }
-        self.push(0, device, (at, received), readings.layout(), |body| {
-            for value in readings.values() {
-                Number::from_f64(*value).put(body);
-            }
-        });
-    }
-
-    /// Records a device event, with the same queueing as `record`.
-    pub fn record_event(&self, device: &str, at: Timestamp, received: Timestamp, event: &Event) {
-        let table = if event.kind() == Kind::Event { 2 } else { 1 };
-        self.push(table, device, (at, received), "", |body| event.encode(body));
-    }
-
-    fn push(
-        &self,
-        table: usize,
-        device: &str,
-        times: (Timestamp, Timestamp),
-        layout: &str,
-        write: impl FnOnce(&mut Vec<u8>),
-    ) {
+    /// Queues the records that `fill` adds. Never waits for the disk. `on_stored` is called when
+    /// all of them are in the journal, or when one is dropped.
+    pub fn append(&self, on_stored: Option<OnStored>, fill: impl FnOnce(&mut Appender<'_>)) {
         let mut queue = self.shared.queue.lock();
-        let Queue {
-            batches, scratch, ..
-        } = &mut *queue;
-        let batch = batches.get_mut(table);
-        let Some(batch) = batch.filter(|batch| batch.bytes().len() < QUEUE_BYTES_MAX) else {
-            return counter!(DROPPED, "reason" => QUEUE_FULL).increment(1);
+        let mut appender = Appender {
+            queue: &mut queue,
+            tables: [false; 3],
+            has_dropped: false,
         };
-        scratch.clear();
-        write(scratch);
-        let millis = |time: Timestamp| time.millis().min(TIME_MAX);
-        batch.push(device, (millis(times.0), millis(times.1)), layout, scratch);
-        if std::mem::take(&mut queue.is_waiting) {
+        fill(&mut appender);
+        let (tables, has_dropped) = (appender.tables, appender.has_dropped);
+        let mut must_wake = std::mem::take(&mut queue.is_waiting);
+        match on_stored {
+            Some(on_stored) if has_dropped || queue.state == State::Stopped => {
+                on_stored(Err(NotStored));
+            },
+            Some(on_stored) => {
+                queue.waiters.push((tables, on_stored));
+                must_wake = true;
+            },
+            None => {},
+        }
+        drop(queue);
+        if must_wake {
             self.shared.work.notify_one();
         }
+    }
+
+    /// Queues one report, as [`Appender::record`] does.
+    pub fn record(&self, device: &str, at: Timestamp, received: Timestamp, readings: &Readings) {
+        self.append(None, |all| all.record(device, at, received, readings));
+    }
+
+    /// Queues one event, as [`Appender::record_event`] does.
+    pub fn record_event(&self, device: &str, at: Timestamp, received: Timestamp, event: &Event) {
+        self.append(None, |all| all.record_event(device, at, received, event));
     }
 
     /// Runs a blocking query on memory and disk. Returns `None` if journal replay does not finish
@@ -248,6 +246,69 @@ impl Drop for History {
     }
 }
 
+/// Adds records to the locked queue. If the queue is full, a record is dropped and counted.
+pub struct Appender<'a> {
+    queue: &'a mut Queue,
+    tables: [bool; 3],
+    has_dropped: bool,
+}
+
+impl Appender<'_> {
+    /// Records the readings that a device measured at time `at`.
+    pub fn record(
+        &mut self,
+        device: &str,
+        at: Timestamp,
+        received: Timestamp,
+        readings: &Readings,
+    ) {
+        if readings.is_empty() {
+            return;
+        }
+        self.push(0, device, (at, received), readings.layout(), |body| {
+            for value in readings.values() {
+                Number::from_f64(*value).put(body);
+            }
+        });
+    }
+
+    /// Records a device event.
+    pub fn record_event(
+        &mut self,
+        device: &str,
+        at: Timestamp,
+        received: Timestamp,
+        event: &Event,
+    ) {
+        let table = if event.kind() == Kind::Event { 2 } else { 1 };
+        self.push(table, device, (at, received), "", |body| event.encode(body));
+    }
+
+    fn push(
+        &mut self,
+        table: usize,
+        device: &str,
+        times: (Timestamp, Timestamp),
+        layout: &str,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let Queue {
+            batches, scratch, ..
+        } = &mut *self.queue;
+        let batch = batches.get_mut(table);
+        let batch = batch.filter(|batch| batch.bytes().len() < QUEUE_BYTES_MAX);
+        let Some((batch, is_used)) = batch.zip(self.tables.get_mut(table)) else {
+            self.has_dropped = true;
+            return counter!(DROPPED, "reason" => QUEUE_FULL).increment(1);
+        };
+        *is_used = true;
+        scratch.clear();
+        write(scratch);
+        let millis = |time: Timestamp| time.millis().min(TIME_MAX);
+        batch.push(device, (millis(times.0), millis(times.1)), layout, scratch);
+    }
+}
+
 /// The writer thread's handle. Dropping it wakes all waiters, even after a panic.
 struct WriterThread(Arc<Shared>);
 
@@ -268,10 +329,17 @@ impl WriterThread {
             };
             work.wait_while_for(&mut waiting, is_idle, writer.idle_timeout());
             let batches = std::mem::take(&mut waiting.batches);
+            let waiters = std::mem::take(&mut waiting.waiters);
             let (asked, is_last) = (waiting.settles_asked, waiting.is_stopping);
             let is_thorough = asked > waiting.settles_done;
             drop(waiting);
-            writer.run_once(&batches, is_thorough);
+            writer.run_once(&batches, is_thorough, |written| {
+                for (tables, on_stored) in waiters {
+                    let mut tables = tables.into_iter().zip(written);
+                    let is_stored = tables.all(|(is_used, is_written)| is_written || !is_used);
+                    on_stored(is_stored.then_some(()).ok_or(NotStored));
+                }
+            });
             if is_last {
                 return writer.sync();
             }
@@ -285,7 +353,9 @@ impl WriterThread {
 
 impl Drop for WriterThread {
     fn drop(&mut self) {
-        self.0.queue.lock().state = State::Stopped;
+        let mut queue = self.0.queue.lock();
+        queue.state = State::Stopped;
+        queue.waiters.clear();
         self.0.done.notify_all();
     }
 }

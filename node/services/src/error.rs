@@ -275,6 +275,11 @@ impl From<Refused> for ServiceError {
                 "the disk is full on the shard owner or on most replicas; writes \
                  are rejected until space is available",
             ),
+            Refused::NotStored => (
+                Kind::Overloaded,
+                "the report could not be written to history or to a sink's spool, because space ran \
+                 out or a disk or node failed: send it again later",
+            ),
             Refused::Quarantined => (Kind::Quarantined, "the device is quarantined"),
             Refused::Stopping => (Kind::Stopping, "the node is stopping"),
             // Expected when a shard owner fails or leaves.

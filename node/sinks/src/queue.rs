@@ -13,7 +13,10 @@ use tokio::{
     task::spawn_blocking,
     time::sleep,
 };
-use umbel_core::sinks::{OverflowPolicy, SpoolLimits};
+use umbel_core::{
+    sinks::{OverflowPolicy, SpoolLimits},
+    streams::NotStored,
+};
 
 use crate::{
     host::{DiskHeadroom, Host},
@@ -43,8 +46,6 @@ pub(crate) struct Queue {
     limits: Mutex<SpoolLimits>,
     pending: Mutex<Pending>,
     has_pending: Notify,
-    /// The last round of pending records that is written, or counted as lost.
-    written: watch::Sender<u64>,
     /// Signaled when records are appended to the spool.
     pub(crate) has_records: Notify,
     /// Lock only on threads that may block.
@@ -55,8 +56,8 @@ pub(crate) struct Queue {
 struct Pending {
     frames: Vec<u8>,
     records: u64,
-    /// Number of times that the buffer was drained.
-    round: u64,
+    /// Set to `true` when the records are written. Dropped without that if the write fails.
+    is_written: watch::Sender<bool>,
 }
 
 enum Store {
@@ -71,15 +72,12 @@ struct Spools {
 }
 
 /// Handle to wait until a record is written.
-pub(crate) struct Receipt {
-    written: watch::Receiver<u64>,
-    round: u64,
-}
+pub(crate) struct Receipt(watch::Receiver<bool>);
 
 impl Receipt {
-    pub(crate) async fn wait(mut self) {
-        // The channel closes if the sink is deleted.
-        drop(self.written.wait_for(|round| *round > self.round).await);
+    pub(crate) async fn wait(mut self) -> Result<(), NotStored> {
+        let written = self.0.wait_for(|is_written| *is_written).await;
+        written.map(drop).map_err(|_failed| NotStored)
     }
 }
 
@@ -92,7 +90,6 @@ impl Queue {
             limits: Mutex::new(limits),
             pending: Mutex::default(),
             has_pending: Notify::new(),
-            written: watch::channel(0).0,
             has_records: Notify::new(),
             store: Mutex::new(Store::Unopened),
         }
@@ -104,29 +101,28 @@ impl Queue {
 
     /// Buffers the record that `write` appends. Never blocks: records over a limit are dropped and
     /// counted.
-    pub(crate) fn push(&self, write: impl FnOnce(&mut Vec<u8>)) -> Option<Receipt> {
+    pub(crate) fn push(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<Receipt, NotStored> {
         let mut pending = self.pending.lock();
         let before = pending.frames.len();
         if before >= PENDING_BYTES_MAX {
             drop(pending);
             self.stats.lost(LossReason::DiskSlow, 1);
-            return None;
+            return Err(NotStored);
         }
         frame::put(&mut pending.frames, write);
         if pending.frames.len() - before > RECORD_BYTES_MAX {
             pending.frames.truncate(before);
             drop(pending);
             self.stats.lost(LossReason::TooLarge, 1);
-            return None;
+            return Err(NotStored);
         }
         pending.records += 1;
-        let round = pending.round;
+        let receipt = Receipt(pending.is_written.subscribe());
         drop(pending);
         if before == 0 {
             self.has_pending.notify_one();
         }
-        let written = self.written.subscribe();
-        Some(Receipt { written, round })
+        Ok(receipt)
     }
 
     /// Runs the flush and maintenance loops until the task is aborted.
@@ -152,25 +148,19 @@ impl Queue {
         let written = spawn_blocking(move || {
             // Take the frames under the store lock, so that concurrent flushes stay in order.
             let mut store = this.store.lock();
-            let taken = {
-                let mut pending = this.pending.lock();
-                let next = Pending {
-                    round: pending.round + 1,
-                    ..Pending::default()
-                };
-                std::mem::replace(&mut *pending, next)
-            };
+            let taken = std::mem::take(&mut *this.pending.lock());
             let mut unwritten = taken.records;
             let written = this.with_locked_spools(&mut store, |spools, room| {
                 unwritten = 0;
-                let limits = *this.limits.lock();
-                let limit = limit(&mut spools.waiting, limits.bytes_max, room);
-                spools
-                    .waiting
-                    .append(&taken.frames, limit, limits.when_full)
+                let (limits, spool) = (*this.limits.lock(), &mut spools.waiting);
+                let limit = limit(spool, limits.bytes_max, room);
+                let end = spool.end() + taken.records;
+                spool.append(&taken.frames, limit, limits.when_full)?;
+                // With free disk space, a drop is the overflow policy that the user has chosen.
+                Ok(spool.end() == end || room == DiskHeadroom::Plenty)
             });
             this.stats.lost(LossReason::DiskError, unwritten);
-            this.written.send_replace(taken.round + 1);
+            taken.is_written.send_replace(matches!(written, Ok(true)));
             this.has_records.notify_one();
             written
         });
@@ -330,7 +320,8 @@ impl Queue {
     pub(crate) async fn close(self: Arc<Self>) {
         let closed = spawn_blocking(move || {
             *self.store.lock() = Store::Closed;
-            self.written.send_replace(u64::MAX);
+            // A deleted sink must not make publishers send their messages again.
+            self.pending.lock().is_written.send_replace(true);
         });
         if let Err(panic) = closed.await {
             tracing::error!(%panic, "cannot close a spool");

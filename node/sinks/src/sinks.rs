@@ -24,7 +24,7 @@ use umbel_core::{
     ids::Name,
     message::Message,
     sinks::{DeadLetter, Sink, State, Status, Target},
-    streams::{SinkPort, SpoolFuture, StreamOutput},
+    streams::{NotStored, SinkPort, SpoolFuture, StreamOutput},
 };
 
 use crate::{
@@ -37,8 +37,9 @@ use crate::{
     stats::Stats,
 };
 
-/// Maximum time that a publisher waits for a stalled disk. The record is still written afterward.
-const SPOOL_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum time that a publisher waits for a stalled disk before its message is rejected. The
+/// record is still written afterward.
+const SPOOL_WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Size limit of a dead letter's payload in listings.
 const SHOWN_BYTES_MAX: usize = 2 << 10;
 /// Each test of a Kafka sink starts several threads.
@@ -313,12 +314,12 @@ impl SinkPort for Sinks {
         for (name, RunningSink { sink, queue, .. }) in all.iter() {
             let is_named = offer.sinks.iter().any(|named| named == name.as_str());
             if sink.accepts_stream(offer.stream, is_named) {
-                let pushed = offer.reports.iter().filter_map(|report| {
+                let pushed = offer.reports.iter().map(|report| {
                     queue.push(|out| {
                         put_report(out, self.id(), &offer.message.topic, report, offer.ids);
                     })
                 });
-                receipts.extend(pushed.fold(None, |_, later| Some(later)));
+                receipts.extend(pushed);
             }
         }
         spooled(receipts)
@@ -334,7 +335,7 @@ impl SinkPort for Sinks {
             let goes_back =
                 || matches!(sink.target, Target::Mqtt(_)) && bridge::arrived_via(name, message);
             if sink.accepts_topic(&message.topic) && !goes_back() {
-                receipts.extend(queue.push(|out| put_message(out, self.id(), message)));
+                receipts.push(queue.push(|out| put_message(out, self.id(), message)));
             }
         }
         spooled(receipts)
@@ -345,18 +346,18 @@ fn folder(name: &Name, created: u64) -> String {
     format!("{name}{SEPARATOR}{created}")
 }
 
-fn spooled(receipts: Vec<Receipt>) -> Option<SpoolFuture> {
+fn spooled(receipts: Vec<Result<Receipt, NotStored>>) -> Option<SpoolFuture> {
     if receipts.is_empty() {
         return None;
     }
     Some(Box::pin(async move {
         let written = async {
             for receipt in receipts {
-                receipt.wait().await;
+                receipt?.wait().await?;
             }
+            Ok(())
         };
-        if timeout(SPOOL_WRITE_TIMEOUT, written).await.is_err() {
-            tracing::debug!("a message is acknowledged before it is in its spool");
-        }
+        let written = timeout(SPOOL_WRITE_TIMEOUT, written).await;
+        written.unwrap_or(Err(NotStored))
     }))
 }

@@ -91,8 +91,13 @@ impl Writer {
     }
 
     /// Writes one batch per table, in table order. With `thorough`, also completes all work that
-    /// could be deferred.
-    pub(crate) fn run_once(&mut self, batches: &[Batch; 3], thorough: bool) {
+    /// could be deferred. `confirm` learns which batches are in the journal, before the slow steps.
+    pub(crate) fn run_once(
+        &mut self,
+        batches: &[Batch; 3],
+        thorough: bool,
+        confirm: impl FnOnce([bool; 3]),
+    ) {
         let now = self.shared.environment.now().millis();
         let often = MAINTENANCE_AFTER_BYTES.min(self.shared.config.bytes_max / 32);
         if thorough
@@ -101,8 +106,17 @@ impl Writer {
         {
             self.maintain(now);
         }
-        for (lane, batch) in self.lanes.iter_mut().zip(batches) {
-            self.bytes_since_upkeep += lane.append(batch, self.room, now);
+        let mut written = [false; 3];
+        for ((lane, batch), is_written) in self.lanes.iter_mut().zip(batches).zip(&mut written) {
+            let bytes = lane.append(batch, self.room, now);
+            self.bytes_since_upkeep += bytes;
+            *is_written = bytes > 0;
+        }
+        confirm(written);
+        for (lane, is_written) in self.lanes.iter_mut().zip(written) {
+            if is_written {
+                lane.attempt(|writer| writer.flush_due(now));
+            }
         }
         if thorough || self.synced_at.elapsed() >= SYNC_INTERVAL {
             self.sync();
@@ -211,7 +225,6 @@ impl TableState {
             return 0;
         }
         counter!(WRITTEN, "part" => self.part.name()).increment(batch.count());
-        self.attempt(|writer| writer.flush_due(now));
         batch.bytes().len() as u64
     }
 

@@ -187,7 +187,7 @@ impl Broker {
         }
         let accepted = self
             .connections
-            .accept(message, Attempt::First(author), false);
+            .accept(message, Attempt::Only(author), false);
         match accepted.outcome().await {
             Outcome::Done | Outcome::NoMatch => Ok(()),
             Outcome::QuotaExceeded => Err(PublishError::QuotaExceeded),

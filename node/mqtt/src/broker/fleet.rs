@@ -302,6 +302,7 @@ impl From<Refused> for FleetError {
             | Refused::Restarting
             | Refused::Stopping
             | Refused::Unreadable
+            | Refused::NotStored
             | Refused::Unknown
             | Refused::Unavailable
             | Refused::TooLarge => Self::Unavailable,

@@ -75,7 +75,7 @@ pub(crate) use outbound::{AckEffect, Outbound};
 pub use peers::{NoPeers, Peers};
 pub use provisioning::{Provisioning, ProvisioningResponse, Requester};
 pub(crate) use reject::Rejection;
-pub(crate) use routing::Attempt;
+pub(crate) use routing::{Attempt, Tapped};
 pub use routing::{RetainedPage, RetainedUnavailable};
 pub(crate) use sessions::NewSubscription;
 pub use sessions::{PolicyResolver, Recovered};

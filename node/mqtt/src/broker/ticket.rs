@@ -9,7 +9,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use umbel_actors::ports::BoxFuture;
+use umbel_actors::{Receipt, ports::BoxFuture};
+use umbel_core::streams::NotStored;
 use umbel_storage::ProposeError;
 
 /// The result of a broker operation.
@@ -54,6 +55,12 @@ impl From<Result<(), ProposeError>> for Outcome {
     }
 }
 
+impl From<Result<(), NotStored>> for Outcome {
+    fn from(result: Result<(), NotStored>) -> Self {
+        result.map_or(Self::Unavailable, |()| Self::Done)
+    }
+}
+
 /// An outcome that is known, or a ticket for it.
 #[derive(Clone, Debug)]
 pub(crate) enum Pending {
@@ -73,7 +80,8 @@ impl Pending {
     pub(crate) fn known(&self) -> Option<Outcome> {
         match self {
             Self::Ready(outcome) => Some(*outcome),
-            Self::Waiting(ticket) => ticket.0.lock().outcome,
+            Self::Waiting(Ticket::Completer(inner)) => inner.lock().outcome,
+            Self::Waiting(Ticket::History(receipt)) => receipt.result().map(Outcome::from),
         }
     }
 
@@ -125,14 +133,17 @@ pub(crate) fn start(mut work: BoxFuture<'static, Outcome>) -> Pending {
 
 /// The receiving side of an outcome. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Ticket(Arc<Mutex<Inner>>);
+pub(crate) enum Ticket {
+    Completer(Arc<Mutex<Inner>>),
+    History(Receipt),
+}
 
 /// Completes a [`Ticket`]. Dropping it yields [`Outcome::Unavailable`], so no waiter hangs.
 #[derive(Debug)]
 pub(crate) struct Completer(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
-struct Inner {
+pub(crate) struct Inner {
     outcome: Option<Outcome>,
     waiters: Vec<Waker>,
 }
@@ -140,11 +151,14 @@ struct Inner {
 impl Ticket {
     pub(crate) fn pair() -> (Completer, Self) {
         let inner = Arc::new(Mutex::new(Inner::default()));
-        (Completer(Arc::clone(&inner)), Self(inner))
+        (Completer(Arc::clone(&inner)), Self::Completer(inner))
     }
 
     fn poll(&self, cx: &Context<'_>) -> Poll<Outcome> {
-        let mut inner = self.0.lock();
+        let mut inner = match self {
+            Self::Completer(inner) => inner.lock(),
+            Self::History(receipt) => return receipt.poll(cx).map(Outcome::from),
+        };
         if let Some(outcome) = inner.outcome {
             return Poll::Ready(outcome);
         }

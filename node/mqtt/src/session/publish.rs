@@ -39,19 +39,16 @@ impl Session {
         match (qos, id) {
             (Qos::AtLeastOnce, Some(id)) => {
                 let message = self.message(publish);
-                let again = self.retry_mode(&message);
-                let effect = self
-                    .broker
-                    .accept(message, self.first_attempt(), !self.speaks_v5());
+                let mut again = self.retry_mode(&message);
+                let attempt = again.attempt(self.author());
+                let effect = self.broker.accept(message, attempt, !self.speaks_v5());
                 self.reply_to(again, AckKind::PubAck(id), effect, out)
             },
             (Qos::ExactlyOnce, Some(id)) => self.take_exactly_once(publish, id, out),
             (Qos::AtMostOnce, _) => {
                 // QoS 0 has no acknowledgment, so the work continues in the background.
-                drop(
-                    self.broker
-                        .accept(self.message(publish), self.first_attempt(), false),
-                );
+                let attempt = Attempt::Only(self.author());
+                drop(self.broker.accept(self.message(publish), attempt, false));
                 Ok(())
             },
             (Qos::AtLeastOnce | Qos::ExactlyOnce, None) => Err(Close::protocol_error()),
@@ -231,8 +228,8 @@ impl Session {
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         let message = self.message(publish);
-        let again = self.retry_mode(&message);
-        let pending = self.begin_exactly_once(message, id, self.first_attempt())?;
+        let mut again = self.retry_mode(&message);
+        let pending = self.begin_exactly_once(message, id, again.attempt(self.author()))?;
         self.reply_to(again, AckKind::PubRec(id), pending, out)
     }
 
@@ -262,8 +259,8 @@ impl Session {
         Ok(pending)
     }
 
-    fn first_attempt(&self) -> Attempt<'_> {
-        Attempt::First(Author::Client(&self.policy))
+    pub(super) fn author(&self) -> Author<'_> {
+        Author::Client(&self.policy)
     }
 
     fn message(&self, publish: Publish) -> Message {

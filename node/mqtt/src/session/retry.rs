@@ -27,7 +27,7 @@ use super::{
     reply::{AckKind, Reply},
 };
 use crate::{
-    broker::{Attempt, Outcome},
+    broker::{Attempt, Outcome, Tapped},
     close::Close,
 };
 
@@ -56,7 +56,7 @@ pub(super) enum Retry {
     /// No retry. The client gets the error.
     Never,
     /// The session retries this message.
-    BySession(Box<Message>),
+    BySession(Box<(Message, Option<Tapped>)>),
     /// The fleet router retries shadow requests.
     ByRouter,
 }
@@ -64,8 +64,15 @@ pub(super) enum Retry {
 impl Retry {
     pub(super) fn message(&self) -> Option<&Message> {
         match self {
-            Self::BySession(message) => Some(message),
+            Self::BySession(held) => Some(&held.0),
             Self::Never | Self::ByRouter => None,
+        }
+    }
+
+    pub(super) fn attempt<'a>(&'a mut self, author: Author<'a>) -> Attempt<'a> {
+        match self {
+            Self::BySession(held) => Attempt::Retryable(author, &mut held.1),
+            Self::Never | Self::ByRouter => Attempt::Only(author),
         }
     }
 }
@@ -77,7 +84,7 @@ impl Session {
         } else if self.speaks_v5() {
             Retry::Never
         } else {
-            Retry::BySession(Box::new(message.clone()))
+            Retry::BySession(Box::new((message.clone(), None)))
         }
     }
 
@@ -133,19 +140,14 @@ impl Session {
             }
             missed.insert(message.topic.clone());
             let message = message.clone();
+            let attempt = reply.retry.attempt(self.author());
             if let AckKind::PubRec(id) = reply.what {
                 // QoS 2: never restart a message that succeeded or is in progress.
                 if is_missing {
-                    reply.after = self.begin_exactly_once(
-                        message,
-                        id,
-                        Attempt::Retry(Author::Client(&self.policy)),
-                    )?;
+                    reply.after = self.begin_exactly_once(message, id, attempt)?;
                 }
             } else {
-                reply.after =
-                    self.broker
-                        .accept(message, Attempt::Retry(Author::Client(&self.policy)), true);
+                reply.after = self.broker.accept(message, attempt, true);
             }
         }
         self.replies = replies;

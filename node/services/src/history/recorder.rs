@@ -8,38 +8,44 @@ use umbel_core::{
     configurations::Version,
     device::{self, DeviceRecord},
     ids::ClientId,
-    streams::{HEARTBEATS, HistoryPort, Report},
+    streams::{HEARTBEATS, HistoryPort, OnStored, Report},
     time::Timestamp,
 };
-use umbel_history::{Event, History, Kind, PresenceSnapshot};
+use umbel_history::{Appender, Event, History, Kind, PresenceSnapshot};
 
 use super::service::HEARTBEAT;
 
 pub(super) struct Recorder(pub(super) Arc<History>);
 
 impl HistoryPort for Recorder {
-    fn append(&self, reports: Vec<Report>) {
-        for mut report in reports {
-            if report.stream.as_ref() == HEARTBEATS {
-                // A heartbeat has fewer readings than the limit per report.
-                report.readings.push(HEARTBEAT, 1.0).unwrap_or_default();
+    fn append(&self, mut reports: Vec<Report>, on_stored: Option<OnStored>) {
+        self.0.append(on_stored, |history| {
+            for report in &mut reports {
+                record_report(history, report);
             }
-            let (device, at, received) = (report.device.as_str(), report.at, report.received_at);
-            self.0.record(device, at, received, &report.readings);
-            if let Some(event) = report.event {
-                let (stream, name) = (json!(report.stream), json!(event.kind));
-                let details = format!(
-                    r#"{{"stream":{stream},"name":{name},"data":{}}}"#,
-                    event.data
-                );
-                let note = Event::Note {
-                    kind: Kind::Event,
-                    summary: event.kind,
-                    details,
-                };
-                self.0.record_event(device, at, received, &note);
-            }
-        }
+        });
+    }
+}
+
+fn record_report(history: &mut Appender<'_>, report: &mut Report) {
+    if report.stream.as_ref() == HEARTBEATS {
+        // A heartbeat has fewer readings than the limit per report.
+        report.readings.push(HEARTBEAT, 1.0).unwrap_or_default();
+    }
+    let (device, at, received) = (report.device.as_str(), report.at, report.received_at);
+    history.record(device, at, received, &report.readings);
+    if let Some(event) = report.event.take() {
+        let (stream, name) = (json!(report.stream), json!(event.kind));
+        let details = format!(
+            r#"{{"stream":{stream},"name":{name},"data":{}}}"#,
+            event.data
+        );
+        let note = Event::Note {
+            kind: Kind::Event,
+            summary: event.kind,
+            details,
+        };
+        history.record_event(device, at, received, &note);
     }
 }
 

@@ -50,12 +50,17 @@ fn queue(dir: &Path) -> (Arc<Disk>, Arc<Queue>) {
     (disk, Arc::new(Queue::new(dir, host, stats, LIMITS)))
 }
 
-/// Writes 10 KB records one by one. Returns the total waiting and dropped records.
+/// Writes a 10 KB record. Returns whether its publisher gets an acknowledgment.
+async fn is_acknowledged(queue: &Arc<Queue>) -> bool {
+    let receipt = queue.push(|out| out.resize(out.len() + 10_000, 0)).unwrap();
+    queue.flush().await;
+    receipt.wait().await.is_ok()
+}
+
+/// Writes records one by one. Returns the total waiting and dropped records.
 async fn write(queue: &Arc<Queue>, count: u64) -> (u64, u64) {
     for _ in 0..count {
-        let receipt = queue.push(|out| out.resize(out.len() + 10_000, 0)).unwrap();
-        queue.flush().await;
-        receipt.wait().await;
+        is_acknowledged(queue).await;
     }
     queue.maintain().await;
     let status = queue.stats.status();
@@ -113,8 +118,24 @@ async fn a_failing_or_slow_disk_does_not_block_publishers() {
     std::fs::remove_file(&blocked).unwrap();
     assert_eq!(write(&queue, 2).await, (2, 2));
 
-    let push = |bytes: usize| queue.push(|out| out.resize(out.len() + bytes, 0)).is_some();
+    let push = |bytes: usize| queue.push(|out| out.resize(out.len() + bytes, 0)).is_ok();
     assert!(!push(RECORD_BYTES_MAX));
     let taken = (0..20).filter(|_| push(1 << 20)).count();
     assert_eq!((taken, queue.stats.status().dropped), (16, 7));
+}
+
+#[tokio::test]
+async fn a_record_is_rejected_for_a_failed_or_full_disk_but_not_for_a_full_spool() {
+    let dir = tempfile::tempdir().unwrap();
+    let blocked = dir.path().join("s");
+    std::fs::write(&blocked, "no folder").unwrap();
+    let (disk, queue) = queue(&blocked);
+    assert!(!is_acknowledged(&queue).await);
+    std::fs::remove_file(&blocked).unwrap();
+    *disk.0.lock() = Some(RESERVE - 1);
+    assert!(!is_acknowledged(&queue).await);
+    *disk.0.lock() = Some(RESERVE * 3);
+    let (waiting, _) = write(&queue, 110).await;
+    assert!(waiting < 110, "the spool is full");
+    assert!(is_acknowledged(&queue).await);
 }

@@ -296,6 +296,11 @@ impl Spool {
         self.cursor.number
     }
 
+    /// Returns the number that the next record gets.
+    pub(crate) const fn end(&self) -> u64 {
+        self.next
+    }
+
     /// Returns the count and size of the uncommitted records.
     pub(crate) fn waiting(&self) -> (u64, u64) {
         let headers = self.closed.len() as u64 * HEADER_BYTES;

@@ -24,7 +24,7 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::ids::NodeId;
 
 pub use self::retained_view::{RetainedPage, RetainedUnavailable};
-pub(crate) use self::tap::Attempt;
+pub(crate) use self::tap::{Attempt, Tapped};
 use super::{
     batch::Queues,
     common::Common,

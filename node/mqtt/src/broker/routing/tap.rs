@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use umbel_actors::{Committed, Refused, TapOutcome};
+use umbel_actors::{Committed, Refused, Writes};
 use umbel_core::{
     message::{Message, Qos},
     streams::Author,
@@ -12,24 +12,32 @@ use umbel_core::{
 use super::Routing;
 use crate::broker::{
     retry::RetryPolicy,
-    ticket::{Outcome, Pending, start},
+    ticket::{Outcome, Pending, Ticket, start},
 };
 
-/// Distinguishes a new message from a retry.
-#[derive(Clone, Copy)]
+/// Distinguishes a message that is routed once from one that its session may retry.
 pub(crate) enum Attempt<'a> {
-    First(Author<'a>),
-    /// A subscriber or an owner rejected the message earlier. Streams and sinks already have it.
-    Retry(Author<'a>),
+    Only(Author<'a>),
+    /// Has `None` at the first attempt, which fills it in.
+    Retryable(Author<'a>, &'a mut Option<Tapped>),
+}
+
+/// What streams and sinks did with a message. A retry passes the message to them again only if
+/// they could not store it.
+#[derive(Clone, Debug)]
+pub(crate) struct Tapped {
+    stored: Pending,
+    is_taken: bool,
+    is_consumed: bool,
 }
 
 impl Routing {
     /// Routes a message of the cluster, or a will.
     pub(crate) fn route(self: &Arc<Self>, message: Message, patience: RetryPolicy) -> Pending {
-        self.route_from(message, Attempt::First(Author::Unverified), patience)
+        self.route_from(message, Attempt::Only(Author::Unverified), patience)
     }
 
-    /// Completes when the message is in its sinks' spools, a profile's result is committed, and
+    /// Completes when the message is in history and spools, a profile's result is committed, and
     /// [its subscribers](Self::route_to_subscribers) have it.
     pub(crate) fn route_from(
         self: &Arc<Self>,
@@ -37,44 +45,77 @@ impl Routing {
         attempt: Attempt<'_>,
         patience: RetryPolicy,
     ) -> Pending {
-        let tapped = match (attempt, self.common.fleet()) {
-            (Attempt::First(author), Some(fleet)) => fleet.tap(&message, author),
-            (Attempt::Retry(author), Some(fleet)) => TapOutcome {
-                committed: fleet.interpret_again(&message, author),
-                ..TapOutcome::default()
-            },
-            (_, None) => TapOutcome::default(),
-        };
-        let has_work = !tapped.spooled.is_empty() || tapped.committed.is_some();
-        let is_awaited = has_work && message.qos > Qos::AtMostOnce;
-        let spooled = if is_awaited {
-            start(Box::pin(async move {
-                for spooled in tapped.spooled {
-                    spooled.await;
-                }
-                outcome_of(tapped.committed).await
-            }))
-        } else if tapped.is_taken {
-            Pending::Ready(Outcome::Done)
-        } else {
+        let Some(fleet) = self.common.fleet() else {
             return self.route_to_subscribers(message, patience);
         };
-        if tapped.is_consumed {
-            return spooled;
+        let (author, memo) = match attempt {
+            Attempt::Only(author) => (author, None),
+            Attempt::Retryable(author, memo) => (author, Some(memo)),
+        };
+        let is_awaited = message.qos > Qos::AtMostOnce;
+        let earlier = memo.as_deref().and_then(Option::as_ref);
+        let earlier = earlier.filter(|one| one.stored.known().is_none_or(Outcome::is_done));
+        let (tapped, committed) = if let Some(earlier) = earlier {
+            (earlier.clone(), fleet.interpret_again(&message, author))
+        } else {
+            let outcome = fleet.tap(&message, author);
+            let writes = Some(outcome.writes).filter(|_| is_awaited);
+            let tapped = Tapped {
+                stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
+                is_taken: outcome.is_taken,
+                is_consumed: outcome.is_consumed,
+            };
+            (tapped, outcome.committed)
+        };
+        if let Some(memo) = memo {
+            *memo = Some(tapped.clone());
         }
-        match (self.route_to_subscribers(message, patience), spooled) {
+        let taken = match (tapped.stored, committed.filter(|_| is_awaited)) {
+            (stored, Some(committed)) => start(Box::pin(async move {
+                outcome_of(committed).await.and(stored.outcome().await)
+            })),
+            (Pending::Ready(Outcome::NoMatch), None) if tapped.is_taken => {
+                Pending::Ready(Outcome::Done)
+            },
+            (Pending::Ready(Outcome::NoMatch), None) => {
+                return self.route_to_subscribers(message, patience);
+            },
+            (stored, None) => stored,
+        };
+        if tapped.is_consumed {
+            return taken;
+        }
+        match (self.route_to_subscribers(message, patience), taken) {
             (routed @ Pending::Waiting(_), Pending::Ready(done)) => {
                 routed.then(move |routed| routed.and(done))
             },
-            (routed, spooled) => routed.and(spooled),
+            (routed, taken) => routed.and(taken),
         }
     }
 }
 
-async fn outcome_of(committed: Option<Committed>) -> Outcome {
-    let Some(committed) = committed else {
-        return Outcome::Done;
-    };
+/// The message has no writes to wait for.
+const NOTHING: Pending = Pending::Ready(Outcome::NoMatch);
+
+fn wait_until_stored(writes: Writes, author: Author<'_>) -> Pending {
+    if writes.spooled.is_empty() {
+        // The usual case for telemetry needs no task.
+        let history = writes.history.map(Ticket::History);
+        return history.map_or(NOTHING, Pending::Waiting);
+    }
+    // Nobody sends a will or a message of the cluster again, so a failed write is only counted.
+    let can_be_resent = !matches!(author, Author::Unverified);
+    start(Box::pin(async move {
+        let stored = writes.wait().await;
+        if can_be_resent {
+            stored.into()
+        } else {
+            Outcome::Done
+        }
+    }))
+}
+
+async fn outcome_of(committed: Committed) -> Outcome {
     match committed.await {
         Ok(()) => Outcome::Done,
         Err(Refused::Overloaded | Refused::TooManyInFlight | Refused::StorageFull) => {
