@@ -55,10 +55,12 @@ pub enum Table {
     Outbox = 22,
     /// The conflict log of sites: key = site, 0, time and name, the latest first (see `actors`). Since 0.2.
     Conflict = 23,
+    /// Checkpoints of the latest telemetry values: key = device ID (see `actors`). Since 0.3.
+    Latest = 26,
 }
 
 impl Table {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -82,6 +84,7 @@ impl Table {
         Self::Conflict,
         Self::Controller,
         Self::Kv,
+        Self::Latest,
     ];
 
     /// The table of a number on disk.

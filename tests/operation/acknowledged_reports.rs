@@ -32,11 +32,19 @@ fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
     let series = node.get("/api/v1/devices/meter/history?metric=n&step=200y");
     assert_eq!(series["points"][0]["count"], 100);
 
-    node.kill();
+    let mut meter = Session::new("meter");
+    assert_eq!(meter.try_open(node.at.mqtt), Some(0));
+    assert_eq!(meter.publish(TOPIC, r#"{"battery":5}"#), 0);
+    meter.disconnect();
+    assert_eq!(node.terminate(), Some(0));
     let history = node.folder().join("data/history");
     fs::remove_dir_all(&history).unwrap();
     fs::write(&history, "not a folder").unwrap();
     node.restart();
+    eventually("the latest value is back, without the history", || {
+        let latest = node.get("/api/v1/devices/meter/metrics");
+        (latest["metrics"]["battery"]["value"] == 5.0).then_some(())
+    });
     let mut legacy = RawMqtt::connected(node.at.mqtt, "meter", 60);
     legacy.send(&publish(TOPIC, 1));
     eventually("the session has retried the write twice", || {

@@ -25,7 +25,10 @@ use super::{
     resync_client::{self, CHUNK_SIZE, ReconcileOptions, clear_recorded},
     rpc::{RecordActivity, RecordDisconnects},
 };
-use crate::{controllers::frames, router::Inner, rpc::route::Route, streams::forwarding};
+use crate::{
+    controllers::frames, router::Inner, rpc::route::Route, streams::checkpoint,
+    streams::forwarding, tasks::TaskHandle,
+};
 
 /// Poll interval of the loop when idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -55,6 +58,7 @@ pub struct GatewayTasks {
     inner: Arc<Inner>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
+    _checkpoints: TaskHandle,
 }
 
 impl GatewayTasks {
@@ -63,7 +67,12 @@ impl GatewayTasks {
         tokio::spawn(forwarding::run(Arc::clone(&inner), stopped.clone()));
         tokio::spawn(frames::run(Arc::clone(&inner), stopped.clone()));
         let task = tokio::spawn(run_reconciler(Arc::clone(&inner), stopped));
-        Self { inner, stop, task }
+        Self {
+            _checkpoints: checkpoint::spawn(Arc::clone(&inner)),
+            inner,
+            stop,
+            task,
+        }
     }
 
     /// Stops the tasks once the owners have all reports and disconnects. Anything left after the

@@ -56,7 +56,7 @@ use crate::{
     records::Rows,
     rollouts::inbox::Inbox,
     sites::state::SiteMarks,
-    streams::latest::LatestTable,
+    streams::{checkpoint::Checkpoints, latest::LatestTable},
 };
 
 pub(crate) struct Shard {
@@ -92,6 +92,7 @@ pub(crate) struct Shard {
     pub(crate) last_words: HeartbeatPayloads,
     /// Latest metric values of each device.
     pub(crate) latest: RwLock<LatestTable>,
+    pub(crate) checkpoints: Checkpoints,
     pub(crate) alerts: ShardWriter<AlertCache>,
     pub(crate) certificates: ShardWriter,
     pub(crate) controllers: ShardWriter,
@@ -136,6 +137,7 @@ impl Shard {
             configured: Tally::default(),
             last_words: HeartbeatPayloads::default(),
             latest: RwLock::default(),
+            checkpoints: Checkpoints::default(),
             certificates: ShardWriter::default(),
             kv: ShardWriter::default(),
             controllers: ShardWriter::default(),
@@ -325,7 +327,7 @@ impl Shard {
         if shown != term.0 {
             self.volatile.lock().clear();
             self.last_words.clear();
-            *self.latest.write() = LatestTable::default();
+            self.reset_latest_values();
         }
         self.rolls.clear();
         *self.index.write() = Index::default();
@@ -372,7 +374,7 @@ impl Shard {
         self.has_served.store(false, Ordering::Release);
         self.volatile.lock().clear();
         self.last_words.clear();
-        *self.latest.write() = LatestTable::default();
+        self.reset_latest_values();
         self.rolls.clear();
         self.applied.clear();
         self.lists.clear_cache();

@@ -1,5 +1,5 @@
-//! The latest metric values of a shard's devices. Kept only in memory, because a new owner gets the
-//! next report.
+//! The latest metric values of a shard's devices. Reports change them only in memory, and
+//! [`super::checkpoint`] saves them later.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -8,11 +8,11 @@ use std::{
 
 use umbel_core::{
     ids::{DeviceId, NodeId},
-    streams::{Latest, LatestValues, Layouts, Report},
+    streams::{Latest, LatestValues, Layouts, READINGS_MAX, Readings, Report},
     time::Timestamp,
 };
 
-use super::receipt::Receipt;
+use super::{receipt::Receipt, rpc::SavedValues};
 use crate::rpc::RequestId;
 
 /// Maximum unregistered devices per shard. A client that may publish for others can invent any
@@ -33,10 +33,26 @@ const BACKLOG_WINDOW: Duration = Duration::from_mins(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Full;
 
+#[derive(Debug)]
+struct Entry {
+    values: LatestValues,
+    /// Values up to this time came from a checkpoint or from an earlier owner.
+    restored_until: Option<Timestamp>,
+    /// The values have changed since their last checkpoint.
+    is_unsaved: bool,
+}
+
 /// Latest values by device. The fleet size bounds the registered devices.
 #[derive(Debug, Default)]
 pub(crate) struct LatestTable {
-    devices: HashMap<DeviceId, LatestValues>,
+    devices: HashMap<DeviceId, Entry>,
+    /// The unsaved devices that the current pass over the table has not reached yet.
+    due: Vec<DeviceId>,
+    /// Devices whose checkpoints must be deleted.
+    removed: HashSet<DeviceId>,
+    /// The key of the last checkpoint that is loaded.
+    pub(super) loaded_until: Option<Vec<u8>>,
+    pub(super) is_loaded: bool,
     /// The same values by their arrival time, for the devices that send timestamps of their own.
     arrivals: HashMap<DeviceId, LatestValues>,
     /// Unregistered devices and the time of their last report.
@@ -77,10 +93,17 @@ impl LatestTable {
         if report.at != report.received_at || !self.arrivals.is_empty() {
             self.note_arrival(report);
         }
-        if let Some(latest) = self.devices.get_mut(&report.device) {
-            return Ok(latest.add(&report.readings, report.at, &mut self.layouts));
+        if let Some(entry) = self.devices.get_mut(&report.device) {
+            entry.is_unsaved = true;
+            return Ok(entry
+                .values
+                .add(&report.readings, report.at, &mut self.layouts));
         }
-        let first = LatestValues::new(&report.readings, report.at, &mut self.layouts);
+        let first = Entry {
+            values: LatestValues::new(&report.readings, report.at, &mut self.layouts),
+            restored_until: None,
+            is_unsaved: true,
+        };
         self.devices.insert(report.device.clone(), first);
         Ok(0)
     }
@@ -93,7 +116,7 @@ impl LatestTable {
             received_at,
             ..
         } = report;
-        let measured = self.devices.get(device);
+        let measured = self.devices.get(device).map(|entry| &entry.values);
         if *at != *received_at && !self.arrivals.contains_key(device) {
             let first = || LatestValues::new(readings, *received_at, &mut self.layouts);
             self.arrivals
@@ -116,11 +139,16 @@ impl LatestTable {
     }
 
     /// The current value of a metric with its arrival time, which does not depend on the device's clock.
+    ///
+    /// Omits restored values. A killed owner may have had newer ones, so they could fire or resolve an alert wrongly.
     pub(crate) fn last_arrival(&self, device: &DeviceId, metric: &str) -> Option<Latest> {
-        self.arrivals
+        let entry = self.devices.get(device)?;
+        let last = self
+            .arrivals
             .get(device)
-            .or_else(|| self.get(device))?
-            .get(metric)
+            .unwrap_or(&entry.values)
+            .get(metric)?;
+        (Some(last.at) > entry.restored_until).then_some(last)
     }
 
     /// The devices that had no record when they last reported.
@@ -141,6 +169,7 @@ impl LatestTable {
             for (gone, _) in self.unregistered.extract_if(is_silent) {
                 self.devices.remove(&gone);
                 self.arrivals.remove(&gone);
+                self.removed.insert(gone);
             }
         }
         if self.unregistered.len() >= UNREGISTERED_MAX {
@@ -151,16 +180,18 @@ impl LatestTable {
     }
 
     pub(crate) fn get(&self, device: &DeviceId) -> Option<&LatestValues> {
-        self.devices.get(device)
+        self.devices.get(device).map(|entry| &entry.values)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&DeviceId, &LatestValues)> {
-        self.devices.iter()
+        self.devices.iter().map(|(id, entry)| (id, &entry.values))
     }
 
     /// Removes a deleted device.
     pub(crate) fn forget(&mut self, device: &DeviceId) {
-        self.devices.remove(device);
+        if self.devices.remove(device).is_some() {
+            self.removed.insert(device.clone());
+        }
         self.arrivals.remove(device);
         self.unregistered.remove(device);
         if self.deleted.len() < DELETED_MAX {
@@ -182,10 +213,91 @@ impl LatestTable {
     }
 }
 
+/// Checkpoints.
+impl LatestTable {
+    /// Merges saved values. A value that is not newer than the one in memory is ignored.
+    pub(super) fn restore(&mut self, device: &DeviceId, saved: &SavedValues, is_unsaved: bool) {
+        if let Some(heard_at) = saved.unregistered_at
+            && !self.devices.contains_key(device)
+            && self.admit(device, heard_at).is_err()
+        {
+            return self.discard(device.clone());
+        }
+        // The values of a device usually have one timestamp, and then need one report.
+        let runs = saved.metrics.chunk_by(|one, next| one.1.at == next.1.at);
+        for run in runs.flat_map(|run| run.chunks(READINGS_MAX)) {
+            let (known, mut readings, mut at) = (self.get(device), Readings::default(), None);
+            for (name, latest) in run {
+                let known = known.and_then(|all| all.get(name));
+                if known.is_none_or(|known| known.at < latest.at)
+                    && readings.push(name, latest.value).is_ok()
+                {
+                    at = Some(latest.at);
+                }
+            }
+            let Some(at) = at else { continue };
+            // A device's clock may be ahead, which must not hide its next reports from alerts.
+            let restored_until = Some(at.min(saved.saved_at));
+            if let Some(entry) = self.devices.get_mut(device) {
+                entry.values.add(&readings, at, &mut self.layouts);
+                entry.restored_until = entry.restored_until.max(restored_until);
+            } else {
+                let entry = Entry {
+                    values: LatestValues::new(&readings, at, &mut self.layouts),
+                    restored_until,
+                    is_unsaved: false,
+                };
+                self.devices.insert(device.clone(), entry);
+            }
+        }
+        if let Some(entry) = self.devices.get_mut(device) {
+            entry.is_unsaved |= is_unsaved;
+        }
+    }
+
+    /// Schedules the deletion of a device's checkpoint.
+    pub(super) fn discard(&mut self, device: DeviceId) {
+        self.removed.insert(device);
+    }
+
+    /// Takes up to `limit` devices whose checkpoints must be deleted.
+    pub(super) fn take_removed(&mut self, limit: usize) -> Vec<DeviceId> {
+        let removed = self.removed.extract_if(|_| true).take(limit);
+        removed
+            .filter(|id| !self.devices.contains_key(id))
+            .collect()
+    }
+
+    /// Starts a pass over the unsaved devices, unless one is under way. Each pass reaches all of
+    /// them, so a device that reports often cannot delay the others forever.
+    pub(super) fn begin_pass(&mut self, must_restart: bool) {
+        if must_restart || self.due.is_empty() {
+            let unsaved = self.devices.iter().filter(|(_, entry)| entry.is_unsaved);
+            self.due = unsaved.map(|(id, _)| id.clone()).collect();
+        }
+    }
+
+    /// Returns the next device of the pass, and marks it as saved.
+    pub(super) fn next_unsaved(&mut self, now: Timestamp) -> Option<(DeviceId, SavedValues)> {
+        loop {
+            let device = self.due.pop()?;
+            let Some(entry) = self.devices.get_mut(&device) else {
+                continue;
+            };
+            entry.is_unsaved = false;
+            let metrics = entry.values.iter();
+            let saved = SavedValues {
+                metrics: metrics.map(|(name, one)| (name.to_owned(), one)).collect(),
+                saved_at: now,
+                unregistered_at: self.unregistered.get(&device).copied(),
+            };
+            return Some((device, saved));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use umbel_core::streams::Readings;
-
     use super::*;
 
     fn report(device: usize, at: Timestamp) -> Report {
@@ -219,6 +331,27 @@ mod tests {
             let arrived = table.last_arrival(&late.device, "a").expect("a value");
             assert_eq!(arrived.at, seconds(fresh_at));
         }
+    }
+
+    #[test]
+    fn a_restored_value_replaces_no_newer_one_and_is_hidden_from_alerts() {
+        let at = Timestamp::from_millis;
+        let (mut old, mut new) = (LatestTable::default(), LatestTable::default());
+        let mut both = report(1, at(10));
+        both.readings.push("b", 2.0).expect("a reading");
+        old.add(&both, true).expect("room");
+        old.begin_pass(false);
+        let (device, saved) = old.next_unsaved(at(11)).expect("it has changed");
+        old.begin_pass(false);
+        assert!(old.next_unsaved(at(12)).is_none());
+
+        new.add(&report(1, at(20)), true).expect("room");
+        new.restore(&device, &saved, false);
+        let values = new.get(&device).expect("values").iter();
+        let times: Vec<_> = values.map(|(name, one)| (name, one.at)).collect();
+        assert_eq!(times, [("a", at(20)), ("b", at(10))]);
+        let alerts_see = ["a", "b"].map(|name| new.last_arrival(&device, name).is_some());
+        assert_eq!(alerts_see, [true, false]);
     }
 
     #[test]

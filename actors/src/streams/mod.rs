@@ -1,5 +1,6 @@
 //! Telemetry streams: decoding on the gateway, and latest values on the shard owner.
 
+pub(crate) mod checkpoint;
 pub(crate) mod client;
 pub(crate) mod forwarding;
 pub(crate) mod latest;

@@ -7,9 +7,10 @@ use tokio::time::{Instant, timeout_at};
 use umbel_core::{
     ids::{DeviceId, NodeId, ShardId},
     streams::{Latest, NotStored, Report, Status},
+    time::Timestamp,
 };
 
-use super::owner::Ingested;
+use super::{checkpoint, owner::Ingested};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -26,6 +27,7 @@ requests! {
         Latest(GetLatestValues) since V0_2,
         Statuses(GetStreamStatuses) since V0_2,
         Store(StoreReports) since V0_3,
+        HandOver(HandOverLatest) since V0_3,
     }
 }
 
@@ -39,6 +41,7 @@ responses! {
         /// By stream.
         Statuses(BTreeMap<String, Status>),
         Stored(StoreOutcome),
+        Done(()),
     }
 }
 
@@ -125,6 +128,38 @@ impl Rpc for GetLatestValues {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         fleet.latest(&self.device)
+    }
+}
+
+/// The checkpoint of one device. Part of the storage and wire formats.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SavedValues {
+    pub metrics: Vec<(String, Latest)>,
+    pub saved_at: Timestamp,
+    /// For a device without a record, the time of its last report.
+    pub unregistered_at: Option<Timestamp>,
+}
+
+/// No value is NaN.
+impl Eq for SavedValues {}
+
+/// Passes the values that an earlier owner has not saved to the current owner. Idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandOverLatest {
+    pub shard: ShardId,
+    pub devices: Vec<(DeviceId, SavedValues)>,
+}
+
+impl Rpc for HandOverLatest {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
+        checkpoint::accept(shard, self.devices)
     }
 }
 

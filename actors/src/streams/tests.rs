@@ -1,6 +1,6 @@
 //! Report forwarding with owner changes, lost responses and leaderless shards.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use umbel_core::{
@@ -17,8 +17,8 @@ use umbel_core::{
 };
 
 use super::rpc::{
-    Batch, ForwardReports, Forwarded, GetLatestValues, GetStreamStatuses, StoreOutcome,
-    StoreReports, StreamRequest, StreamResponse,
+    Batch, ForwardReports, Forwarded, GetLatestValues, GetStreamStatuses, HandOverLatest,
+    SavedValues, StoreOutcome, StoreReports, StreamRequest, StreamResponse,
 };
 use crate::{
     Filter, Receipt,
@@ -214,6 +214,56 @@ async fn devices_are_found_by_their_latest_values_until_they_are_deleted() {
     assert_eq!(left, [(device("high"), 80.0)]);
 }
 
+/// Waits until a node has loaded the shard of `id`, and its latest `n` is `expected`.
+async fn wait_for_latest(net: &TestCluster, node: u64, id: &str, expected: Option<f64>) {
+    let router = net.router(node);
+    let shard = router.local().shard_of_key(id);
+    eventually("the owner has the value", || {
+        let is_loaded = shard.term().is_ok() && shard.latest.read().is_loaded;
+        is_loaded && shard.metric(&device(id), "n") == expected
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn latest_values_follow_their_shard_and_saved_ones_survive_a_kill() {
+    let net = TestCluster::new(3).await;
+    let router = net.router(1);
+    for id in ["kept", "reused"] {
+        let created = router.create_device(&device(id), "{}".into()).await;
+        created.expect("created");
+    }
+    net.set_all_owners(Some(2));
+    let all = ["kept", "reused", "unregistered"];
+    for id in all {
+        report(&net, 1, id, 5);
+        wait_for_latest(&net, 2, id, Some(5.0)).await;
+    }
+    net.set_all_owners(Some(3));
+    for id in all {
+        wait_for_latest(&net, 3, id, Some(5.0)).await;
+    }
+    net.router(3)
+        .save_latest_values(Duration::from_secs(10))
+        .await;
+    let reused = device("reused");
+    router.delete_device(&reused, None).await.expect("deleted");
+    eventually("time has passed", {
+        let saved_at = net.clock.wall();
+        let net = &net;
+        move || net.clock.wall() > saved_at
+    })
+    .await;
+    let created = router.create_device(&reused, "{}".into()).await;
+    created.expect("created");
+
+    net.kill(3);
+    net.set_all_owners(Some(1));
+    for (id, expected) in all.into_iter().zip([Some(5.0), None, Some(5.0)]) {
+        wait_for_latest(&net, 1, id, expected).await;
+    }
+}
+
 #[tokio::test]
 async fn dropped_reports_are_counted_cluster_wide() {
     let mut config = fast_config();
@@ -283,6 +333,23 @@ fn report_rpc_encoding_is_stable() {
         }),
         StreamRequest::Statuses(GetStreamStatuses),
         StreamRequest::Store(StoreReports { batches: vec![] }),
+        StreamRequest::HandOver(HandOverLatest {
+            shard: ShardId(3),
+            devices: vec![(
+                device("d"),
+                SavedValues {
+                    metrics: vec![(
+                        "a".to_owned(),
+                        Latest {
+                            value: 1.0,
+                            at: at(4),
+                        },
+                    )],
+                    saved_at: at(5),
+                    unregistered_at: Some(at(6)),
+                },
+            )],
+        }),
     ];
     let told = [
         StreamResponse::RejectedShards(vec![ShardId(3)]),
@@ -308,7 +375,8 @@ fn report_rpc_encoding_is_stable() {
             "0001000000030101640173040502610a01000000000000f03f01016b027b7d01",
             "010164",
             "02",
-            "0300"
+            "0300",
+            "0403010164010161000000000000f03f04050106"
         ]
     );
     assert_eq!(

@@ -67,6 +67,8 @@ const DISCONNECT_FRACTION: f64 = 0.5;
 
 /// Time limit for transferring shard ownership at shutdown. An election is not much slower.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for saving latest values at shutdown, both before and after that transfer.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn log_ready(node: NodeId, shards: u16, began: Instant) {
     let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -185,11 +187,21 @@ impl Node {
         self.edges
             .drain(patience.mul_f64(DISCONNECT_FRACTION), patience)
             .await;
+        // Save while this node still owns its shards: if all nodes stop, there is no next owner.
+        let router = Arc::clone(&self.engine.router);
+        let save = || {
+            router
+                .save_latest_values(SAVE_TIMEOUT.min(patience.saturating_sub(began.elapsed()) / 3))
+        };
+        save().await;
         // Transfer ownership before stopping the actors, so that no request waits for an election.
         let left = patience.saturating_sub(began.elapsed());
         self.cluster
             .hand_over(&self.disk, HANDOVER_TIMEOUT.min(left))
             .await;
+        // Reports from other nodes kept arriving until the shards moved.
+        save().await;
+        drop(router);
         self.engine
             .stop(patience.saturating_sub(began.elapsed()))
             .await;

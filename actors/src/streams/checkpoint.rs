@@ -1,0 +1,252 @@
+//! Keeps latest values across restarts and shard moves.
+//!
+//! A commit per report would be too expensive, so the owner saves changed devices at a fixed rate,
+//! and all of them before it stops. An owner that loses a shard sends the unsaved rest to the next
+//! one. Values merge by timestamp, so the order of these steps and of new reports does not matter.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::{task::yield_now, time::timeout};
+use umbel_core::ids::DeviceId;
+use umbel_storage::{
+    codec,
+    table::{Table, Write},
+};
+
+use super::rpc::{HandOverLatest, SavedValues};
+use crate::{
+    model::Refused,
+    ports::BoxFuture,
+    records::parse_client_key,
+    router::{FleetRouter, Inner},
+    rpc::route::Route,
+    shard::{Shard, writer::ShardWriter},
+    tasks::{Next, Task, TaskHandle},
+};
+
+/// Format of a row.
+const FORMAT: u8 = 1;
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Devices that a node saves per round. It bounds the cost, however many reports arrive.
+const ROUND_DEVICES_MAX: usize = 1_000;
+/// Size at which a log entry or a request is complete.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Rows per scan, and deletions per log entry.
+const PAGE: usize = 256;
+/// Shards that a round works on at once, so that their commits share disk syncs.
+const CONCURRENT_SHARDS: usize = 16;
+
+type Chunk = Vec<(DeviceId, SavedValues)>;
+
+/// The checkpoint state of one shard.
+#[derive(Default)]
+pub(crate) struct Checkpoints {
+    writer: ShardWriter,
+    /// Unsaved values for the current owner, which may be this node again.
+    outbox: Mutex<Vec<Chunk>>,
+}
+
+pub(crate) fn spawn(inner: Arc<Inner>) -> TaskHandle {
+    let moves = inner.fleet.common.moves.subscribe();
+    let task = Task::new("latest_values").every(INTERVAL).on(moves);
+    task.spawn(inner, |inner| {
+        Box::pin(async move {
+            let owned = inner.fleet.shards.iter().filter(|shard| shard.is_owned());
+            let share = ROUND_DEVICES_MAX.div_ceil(owned.count().max(1));
+            inner.checkpoint_all(Some(share)).await?;
+            Ok(Next::Scheduled)
+        })
+    })
+}
+
+impl FleetRouter {
+    /// Saves all changed latest values of this node, or hands them to their owners. For shutdown.
+    pub async fn save_latest_values(&self, within: Duration) {
+        let saved = timeout(within, self.0.checkpoint_all(None)).await;
+        let error = match saved {
+            Ok(Ok(())) => return,
+            Ok(Err(why)) => why.to_string(),
+            Err(_late) => format!("timed out after {within:?}"),
+        };
+        tracing::warn!(
+            error,
+            "cannot save all latest values: some devices may show older values until they report again"
+        );
+    }
+}
+
+impl Inner {
+    /// Saves up to `limit` devices of each shard. Returns the first error.
+    fn checkpoint_all(&self, limit: Option<usize>) -> BoxFuture<'_, Result<(), Refused>> {
+        let shards = self.fleet.shards.iter();
+        let rounds: Vec<_> = shards.map(|shard| self.checkpoint(shard, limit)).collect();
+        let results = stream::iter(rounds).buffer_unordered(CONCURRENT_SHARDS);
+        Box::pin(results.fold(Ok(()), |all, one| std::future::ready(all.and(one))))
+    }
+
+    fn checkpoint<'a>(
+        &'a self,
+        shard: &'a Shard,
+        limit: Option<usize>,
+    ) -> BoxFuture<'a, Result<(), Refused>> {
+        Box::pin(async move {
+            if !self.supports::<HandOverLatest>() {
+                // An older node could read neither the rows nor the request.
+                shard.checkpoints.outbox.lock().clear();
+                shard.latest.write().take_removed(usize::MAX);
+                return Ok(());
+            }
+            // At shutdown, the shard may have moved without being unloaded yet.
+            if limit.is_none() && !shard.is_owned() {
+                shard.queue_unsaved_values();
+            }
+            self.hand_over_latest(shard).await?;
+            if shard.term().is_ok() {
+                // A row must be loaded before it is overwritten, or its other metrics would be lost.
+                load(shard).await?;
+                save(shard, limit).await?;
+            }
+            Ok(())
+        })
+    }
+
+    async fn hand_over_latest(&self, shard: &Shard) -> Result<(), Refused> {
+        let outbox = &shard.checkpoints.outbox;
+        loop {
+            let Some(devices) = outbox.lock().pop() else {
+                return Ok(());
+            };
+            let request = HandOverLatest {
+                shard: shard.id,
+                devices: devices.clone(),
+            };
+            // Waiting for an owner would delay the other shards.
+            let sent = match self.find_route(shard) {
+                Route::Unavailable => Err(Refused::Unavailable),
+                Route::Local | Route::Remote(_) => self.call(request).await,
+            };
+            sent.inspect_err(|_| outbox.lock().push(devices))?;
+        }
+    }
+}
+
+impl Shard {
+    /// Empties the table, because another owner may have had newer values.
+    pub(crate) fn reset_latest_values(&self) {
+        self.queue_unsaved_values();
+        drop(std::mem::take(&mut *self.latest.write()));
+    }
+
+    fn queue_unsaved_values(&self) {
+        self.latest.write().begin_pass(true);
+        let chunks = std::iter::repeat_with(|| next_chunk(self, usize::MAX));
+        let chunks: Vec<_> = chunks.take_while(|chunk| !chunk.is_empty()).collect();
+        self.checkpoints.outbox.lock().extend(chunks);
+    }
+}
+
+/// Takes up to `limit` devices of the current pass.
+fn next_chunk(shard: &Shard, limit: usize) -> Chunk {
+    let now = shard.common.clock.shared();
+    let (mut table, mut chunk, mut bytes) = (shard.latest.write(), Chunk::new(), 0);
+    while chunk.len() < limit
+        && bytes < CHUNK_BYTES
+        && let Some((device, saved)) = table.next_unsaved(now)
+    {
+        let metrics = saved.metrics.iter().map(|(name, _)| name.len() + 18);
+        bytes += device.as_str().len() + 32 + metrics.sum::<usize>();
+        chunk.push((device, saved));
+    }
+    chunk
+}
+
+async fn save(shard: &Shard, limit: Option<usize>) -> Result<(), Refused> {
+    let mut guard = shard.checkpoints.writer.lock(shard).await?;
+    shard.latest.write().begin_pass(limit.is_none());
+    let mut left = limit.unwrap_or(usize::MAX);
+    while left > 0 {
+        // If a deletion is lost, the next owner discards the row when it loads it.
+        let removed = shard.latest.write().take_removed(PAGE);
+        let removed = removed
+            .iter()
+            .map(|id| Write::delete(Table::Latest, id.as_str()));
+        let mut writes: Vec<_> = removed.collect();
+        let chunk = next_chunk(shard, left);
+        left -= chunk.len();
+        for (device, saved) in &chunk {
+            let row = codec::encode(FORMAT, saved).map_err(|_too_large| Refused::TooLarge)?;
+            writes.push(Write::put(Table::Latest, device.as_str(), row));
+        }
+        if writes.is_empty() {
+            break;
+        }
+        let committed = guard.commit(writes).await;
+        committed.inspect_err(|_| shard.checkpoints.outbox.lock().push(chunk))?;
+    }
+    Ok(())
+}
+
+/// Merges the shard's rows into its table. The shard already serves requests meanwhile, so that a
+/// failover takes no longer.
+async fn load(shard: &Shard) -> Result<(), Refused> {
+    let (term, rows) = (shard.term()?, shard.rows());
+    loop {
+        let after = {
+            let table = shard.latest.read();
+            if table.is_loaded {
+                return Ok(());
+            }
+            table.loaded_until.clone()
+        };
+        let mut pairs = rows.scan(Table::Latest, &[], after.as_deref(), PAGE)?;
+        let mut page = Vec::with_capacity(pairs.len());
+        for (key, value) in &pairs {
+            let device = parse_client_key(key).and_then(|client| client.as_device());
+            let device = device.ok_or(Refused::Unreadable)?;
+            let mut saved = codec::decode(FORMAT, value).map_err(|why| rows.unreadable(&why))?;
+            let is_valid = validate(shard, &device, &mut saved)?;
+            page.push((device, saved, is_valid));
+        }
+        {
+            let mut table = shard.latest.write();
+            if !shard.is_recovered(term) {
+                return Err(Refused::NotOwner);
+            }
+            for (device, saved, is_valid) in page {
+                if is_valid {
+                    table.restore(&device, &saved, false);
+                } else {
+                    table.discard(device);
+                }
+            }
+            table.is_loaded = pairs.len() < PAGE;
+            table.loaded_until = pairs.pop().map(|(key, _)| key);
+        }
+        yield_now().await;
+    }
+}
+
+/// Merges the values of an earlier owner. The next rounds save them.
+pub(super) fn accept(shard: &Shard, devices: Chunk) -> Result<(), Refused> {
+    let term = shard.term()?;
+    for (device, mut saved) in devices {
+        if validate(shard, &device, &mut saved)? {
+            shard.latest.write().restore(&device, &saved, true);
+        }
+    }
+    shard.ensure_term(term)
+}
+
+/// Returns `false` for the values of a device that was deleted, even if its ID is in use again.
+/// Notes it in `saved` if an unregistered device has been registered since.
+fn validate(shard: &Shard, device: &DeviceId, saved: &mut SavedValues) -> Result<bool, Refused> {
+    let is_registered = shard.has_device(device);
+    if saved.unregistered_at.is_some() {
+        saved.unregistered_at.take_if(|_| is_registered);
+        return Ok(!shard.latest.read().was_deleted(device));
+    }
+    let record = shard.rows().device(&device.clone().into())?;
+    Ok(is_registered && record.is_some_and(|record| record.created_at <= saved.saved_at))
+}
