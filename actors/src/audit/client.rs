@@ -1,17 +1,27 @@
 //! Cluster audit log. Writes go to any shard that has an owner. Reads merge all shards.
 
-use std::{cmp::Reverse, sync::atomic::Ordering};
+use std::{
+    cmp::Reverse,
+    sync::{Arc, atomic::Ordering},
+};
 
-use umbel_core::audit::{AuditId, Entry, Filter};
+use umbel_core::{
+    audit::{AuditId, Entry, Filter},
+    ids::ShardId,
+};
 
 use super::{
-    owner::ENTRIES_MAX,
-    rpc::{AppendAudit, ListAudit},
+    owner::{ENTRIES_MAX, PROVISIONAL},
+    rpc::{AppendAudit, ListAudit, WithdrawAudit},
 };
 use crate::{
     model::{AuditPage, EntryPage, Refused},
     router::FleetRouter,
-    rpc::{pagination::trim_page, route::Route},
+    rpc::{
+        pagination::trim_page,
+        route::{FailoverWait, Route},
+    },
+    shard::Shard,
 };
 
 impl FleetRouter {
@@ -23,10 +33,7 @@ impl FleetRouter {
     /// Appends entries durably. Safe to retry after an unknown outcome: reads remove duplicates.
     pub async fn append_audit(&self, entries: Vec<Entry>) -> Result<(), Refused> {
         let inner = &self.0;
-        let shards = &inner.fleet.shards;
-        let turn = inner.entries.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
-        let (before, from) = shards.split_at_checked(turn).unwrap_or((shards, &[]));
-        let mut all = from.iter().chain(before);
+        let mut all = self.audit_shards();
         // Any shard can store an entry, so skip shards without an owner.
         let served = all
             .clone()
@@ -37,6 +44,57 @@ impl FleetRouter {
             entries,
         };
         inner.call(request).await
+    }
+
+    /// Returns all shards, starting with the next one in turn.
+    fn audit_shards(&self) -> impl Iterator<Item = &Arc<Shard>> + Clone {
+        let shards = &self.0.fleet.shards;
+        let turn = self.0.entries.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
+        let (before, from) = shards.split_at_checked(turn).unwrap_or((shards, &[]));
+        from.iter().chain(before)
+    }
+
+    /// Commits the provisional entry of a change that has not begun, and returns its shard. Returns
+    /// `None` until every node supports such entries. After an error, the change must not be made.
+    pub async fn begin_audit(&self, entry: Entry) -> Result<Option<ShardId>, Refused> {
+        let inner = &self.0;
+        if !inner.supports::<WithdrawAudit>() {
+            return Ok(None);
+        }
+        let entries = vec![Entry {
+            count: PROVISIONAL,
+            ..entry
+        }];
+        let all = self.audit_shards();
+        // A local shard comes first, because a paused peer would delay the change.
+        let local = all.clone().find(|shard| shard.term().is_ok());
+        if let Some(shard) = local {
+            let appended = inner.fleet.append_audit(shard.id, &entries);
+            if inner.await_local(appended).await.is_ok() {
+                return Ok(Some(shard.id));
+            }
+        }
+        let is_remote = |shard: &&Arc<Shard>| matches!(inner.find_route(shard), Route::Remote(_));
+        let shard = all.clone().find(is_remote).or_else(|| all.clone().next());
+        let shard = shard.ok_or(Refused::Unavailable)?.id;
+        match inner.call(AppendAudit { shard, entries }).await {
+            Ok(()) => Ok(Some(shard)),
+            // Only the entry is in doubt, not the change.
+            Err(Refused::Unknown) => Err(Refused::Unavailable),
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Replaces a provisional entry with the final one, which has the same ID.
+    pub async fn finish_audit(&self, shard: ShardId, entry: Entry) -> Result<(), Refused> {
+        let entries = vec![entry];
+        self.0.call(AppendAudit { shard, entries }).await
+    }
+
+    /// Deletes a provisional entry.
+    pub async fn withdraw_audit(&self, shard: ShardId, id: AuditId) -> Result<(), Refused> {
+        let request = WithdrawAudit { shard, id };
+        self.0.call_with(request, FailoverWait::Long).await
     }
 
     /// Lists entries of the whole cluster, newest first, and the shards that were unavailable.
@@ -80,6 +138,10 @@ fn merge_pages(pages: Vec<EntryPage>, limit: usize) -> EntryPage {
     // A retried entry can be in two shards. The copy with the highest count is the latest.
     entries.sort_by_key(|entry| Reverse((entry.stamp, entry.count)));
     entries.dedup_by_key(|entry| entry.stamp);
+    for entry in &mut entries {
+        // A provisional entry stands for one request.
+        entry.count = entry.count.max(1);
+    }
     let next = trim_page(
         &mut entries,
         cursors,

@@ -1,6 +1,6 @@
 //! Audit log storage in this node's shards. Any shard may hold any entry.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use umbel_core::{
     audit::{AuditId, Entry, Filter},
@@ -28,6 +28,10 @@ const SCAN_MAX: usize = 20_000;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Rows read from a shard at once.
 const ROWS: std::ops::RangeInclusive<usize> = 8..=256;
+/// Readers do not see a provisional entry at first, because its request is probably still running.
+const PROVISIONAL_HIDDEN_FOR: Duration = Duration::from_secs(2);
+/// The `count` of a provisional entry. The final entry has a higher one, and so wins over it.
+pub(super) const PROVISIONAL: u32 = 0;
 
 impl LocalFleet {
     /// Commits entries to a shard. Idempotent.
@@ -45,6 +49,12 @@ impl LocalFleet {
         let rows = entries.iter().map(row).collect::<Result<_, Refused>>()?;
         let noted = self.common.ledger.propose(shard.id, term, rows).await;
         Ok(noted?)
+    }
+
+    pub(crate) async fn withdraw_audit(&self, shard: ShardId, id: AuditId) -> Result<(), Refused> {
+        let term = self.shard_by_id(shard).ok_or(Refused::NotOwner)?.term()?;
+        let rows = vec![Write::delete(Table::Audit, id.key())];
+        Ok(self.common.ledger.propose(shard, term, rows).await?)
     }
 }
 
@@ -97,6 +107,11 @@ pub(super) fn page(
             after: Some(after.clone()),
         })
         .collect();
+    let now = shards.first().map(|shard| shard.common.clock.wall());
+    let is_hidden = |entry: &Entry| {
+        entry.count == PROVISIONAL
+            && now.is_some_and(|now| now.since(entry.stamp.at) < PROVISIONAL_HIDDEN_FOR)
+    };
     let (mut page, mut bytes) = (EntryPage::default(), 0);
     for _ in 0..SCAN_MAX {
         for source in &mut sources {
@@ -122,7 +137,7 @@ pub(super) fn page(
             return Ok(page);
         }
         page.next = Some(entry.stamp);
-        if filter.matches(&entry) {
+        if filter.matches(&entry) && !is_hidden(&entry) {
             bytes += entry.estimated_bytes();
             page.entries.push(entry);
         }

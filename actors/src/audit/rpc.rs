@@ -37,6 +37,25 @@ impl Rpc for AppendAudit {
     }
 }
 
+/// Deletes the provisional entry of a request that changed nothing. Idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithdrawAudit {
+    pub shard: ShardId,
+    pub id: audit::AuditId,
+}
+
+impl Rpc for WithdrawAudit {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        fleet.withdraw_audit(self.shard, self.id).await
+    }
+}
+
 /// An audit log query.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListAudit {

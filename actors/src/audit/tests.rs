@@ -178,6 +178,46 @@ async fn only_entries_past_the_retention_are_deleted() {
     assert_eq!(numbers(&net, &Filter::default(), 100).await.len(), 10);
 }
 
+#[tokio::test]
+async fn a_provisional_entry_outlives_its_node_unless_it_is_replaced_or_withdrawn() {
+    let net = TestCluster::new(2).await;
+    let router = net.router(2);
+    // Entry 0 is old enough to be shown, and entry 1 belongs to a running request.
+    let mut entries = [0, 1, 2, 3].map(|number| entry(&net, number));
+    let long_ago = Timestamp::from_millis(net.clock.wall().millis() - 60_000);
+    for one in entries.iter_mut().filter(|one| one.stamp.number != 1) {
+        one.stamp.at = long_ago;
+    }
+    let mut shards = Vec::new();
+    for one in &entries {
+        let unknown = Entry {
+            status: 504,
+            ..one.clone()
+        };
+        let shard = router.begin_audit(unknown).await.expect("durable");
+        shards.push(shard.expect("all nodes support it"));
+    }
+    let ([_, _, replaced, withdrawn], [_, _, third, fourth]) =
+        (entries, <[ShardId; 4]>::try_from(shards).expect("four"));
+    router.finish_audit(third, replaced).await.expect("durable");
+    router
+        .withdraw_audit(fourth, withdrawn.stamp)
+        .await
+        .expect("durable");
+    net.kill(2);
+    net.set_all_owners(Some(1));
+    net.wait_until_served().await;
+    let shown = page(&net, Filter::default(), None, 10).await.entries;
+    let shown: Vec<_> = shown
+        .iter()
+        .map(|one| (one.stamp.number, one.status, one.count))
+        .collect();
+    assert_eq!(shown, [(2, 200, 1), (0, 504, 1)]);
+
+    net.node(1).nodes.set_oldest_release(Release::V0_2);
+    assert_eq!(net.router(1).begin_audit(entry(&net, 4)).await, Ok(None));
+}
+
 /// Golden bytes of the on-disk format since 0.2.
 #[tokio::test]
 async fn audit_row_encoding_is_stable() {

@@ -15,7 +15,7 @@ use umbel_storage::nodes::Owner;
 use super::macros::requests;
 use crate::{
     alerts::rpc::{AlertRequest, AlertResponse},
-    audit::rpc::{AppendAudit, ListAudit},
+    audit::rpc::{AppendAudit, ListAudit, WithdrawAudit},
     certificates::rpc::{CertificateRequest, CertificateResponse},
     configurations::rpc::GetConfigurationProgress,
     controllers::rpc::{ControllerRequest, ControllerResponse},
@@ -84,6 +84,7 @@ requests! {
         Sites(Box<SiteRequest>) since V0_2 as "sites",
         Digest(Box<CompareDigest>) since V0_2 as "summary",
         Sorted(Box<ListSortedDevices>) since V0_3 as "sorted",
+        WithdrawAudit(WithdrawAudit) since V0_3 as "withdraw_audit",
     }
 }
 

@@ -15,7 +15,10 @@ use tokio::{
     sync::watch,
     time::{MissedTickBehavior, interval, timeout},
 };
-use umbel_core::audit::{AuditId, DenialAggregator, Entry};
+use umbel_core::{
+    audit::{AuditId, DenialAggregator, Entry},
+    ids::ShardId,
+};
 
 use crate::Services;
 
@@ -93,6 +96,29 @@ impl AuditWriter {
             // The outcome may be unknown, but the write is idempotent.
             Ok(Err(_)) | Err(_) => self.enqueue(entry),
         }
+    }
+
+    /// Like [`Self::write`], for a change whose provisional entry is in `shard`.
+    pub async fn finish(&self, shard: ShardId, entry: Entry) {
+        let written = self.services.fleet.finish_audit(shard, entry.clone());
+        match timeout(WRITE_TIMEOUT, written).await {
+            Ok(Ok(())) => count_entries("written", 1),
+            // Any shard will do: readers prefer the final entry.
+            Ok(Err(_)) | Err(_) => self.enqueue(entry),
+        }
+    }
+
+    /// Deletes the provisional entry of a request that changed nothing. If that fails, the entry
+    /// stays and shows an unknown outcome.
+    pub async fn withdraw(&self, shard: ShardId, id: AuditId) {
+        let fleet = self.services.fleet.clone();
+        // The task continues across a failover after the client has its response.
+        let withdrawn = tokio::spawn(async move {
+            if let Err(error) = fleet.withdraw_audit(shard, id).await {
+                tracing::info!(id = id.text(), %error, "cannot delete the audit entry of a request that changed nothing");
+            }
+        });
+        drop(timeout(WRITE_TIMEOUT, withdrawn).await);
     }
 
     /// Aggregates a denial with identical ones, without delaying the response.

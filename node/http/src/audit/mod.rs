@@ -3,11 +3,12 @@
 //! The layer runs after authentication and before authorization, so it also sees denials. A handler
 //! describes its change with a [`Change`] in the response's extensions. [`action`] derives the
 //! action from the route, and the audit service stores the entry. The core crate defines the rules
-//! for entries.
+//! for entries. After authorization, a [`provisional`] entry is stored before the handler runs.
 
 mod action;
 mod change;
 mod policies;
+mod provisional;
 mod provisioning;
 mod resource;
 mod stream;
@@ -27,7 +28,8 @@ use axum::{
 use futures_util::FutureExt;
 use tokio::sync::{Semaphore, watch};
 use umbel_core::{
-    audit::{AuditCredential, Entry},
+    audit::{AuditCredential, AuditId, Entry},
+    ids::ShardId,
     quota::Quota,
 };
 use umbel_services::{
@@ -36,11 +38,12 @@ use umbel_services::{
     audit::AuditWriter,
 };
 
-use self::action::AuditAction;
 pub(crate) use self::policies::policy_change;
+use self::{action::AuditAction, provisional::Provisional};
 pub(crate) use self::{
     action::singular,
     change::{AuditedDevice, Change},
+    provisional::write_provisional,
     stream::StreamOutcome,
 };
 use crate::{
@@ -91,11 +94,32 @@ impl Audit {
         Ok(name)
     }
 
-    async fn write(&self, entry: Entry, payer: Option<&str>) {
-        if let Some(payer) = payer {
-            self.rate.charge(payer, entry.estimated_bytes());
+    /// Writes the entry of a finished request, and replaces or deletes its provisional entry.
+    async fn finish(
+        &self,
+        outcome: AuditOutcome,
+        entry: Entry,
+        provisional: Option<(ShardId, AuditId)>,
+        payer: Option<&str>,
+    ) {
+        match outcome {
+            AuditOutcome::Changed if !is_report(&entry) => {
+                if let Some(payer) = payer {
+                    self.rate.charge(payer, entry.estimated_bytes());
+                }
+                return match provisional {
+                    Some((shard, stamp)) => {
+                        self.journal.finish(shard, Entry { stamp, ..entry }).await
+                    },
+                    None => self.journal.write(entry).await,
+                };
+            },
+            AuditOutcome::Refused => self.journal.record_denial(entry),
+            AuditOutcome::Changed | AuditOutcome::Nothing => {},
         }
-        self.journal.write(entry).await;
+        if let Some((shard, id)) = provisional {
+            self.journal.withdraw(shard, id).await;
+        }
     }
 }
 
@@ -103,7 +127,7 @@ impl Audit {
 pub(crate) async fn record(
     State(audit): State<Arc<Audit>>,
     segments: Result<RawPathParams, RawPathParamsRejection>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     // The handler rejects an invalid path.
@@ -119,6 +143,7 @@ pub(crate) async fn record(
     let permit = permit
         .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many changes at once"))?;
     let asked = caller_entry(&request);
+    let provisional = Provisional::attach(&audit.journal, &mut request, &act, &asked);
     let before = act
         .resource(None)
         .and_then(|(kind, name)| resource::snapshot(audit.journal.services(), kind, name));
@@ -163,13 +188,9 @@ pub(crate) async fn record(
             }));
             return answer;
         }
-        match classify_outcome(&act, status, told) {
-            AuditOutcome::Changed if !is_report(&entry) => {
-                audit.write(entry, payer.as_deref()).await;
-            },
-            AuditOutcome::Refused => audit.journal.record_denial(entry),
-            AuditOutcome::Changed | AuditOutcome::Nothing => {},
-        }
+        let outcome = classify_outcome(&act, status, told);
+        let provisional = provisional.and_then(|one| one.stored());
+        Box::pin(audit.finish(outcome, entry, provisional, payer.as_deref())).await;
         answer
     });
     match answered.await {
@@ -218,7 +239,7 @@ fn caller_entry(request: &Request) -> Entry {
     };
     let id = extensions.get::<RequestId>();
     Entry {
-        stamp: umbel_core::audit::AuditId::default(),
+        stamp: AuditId::default(),
         by: by.to_owned(),
         proof,
         address: extensions

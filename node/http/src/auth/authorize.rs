@@ -23,7 +23,7 @@ use umbel_services::{
 
 use super::{AuthContext, authenticate::token};
 use crate::{
-    cursor,
+    audit, cursor,
     problem::{Kind, Problem},
     server::policy::{Permission, RoutePolicy},
 };
@@ -103,6 +103,7 @@ pub(super) async fn permit(
         },
     };
     request.extensions_mut().insert(Scope(reach));
+    audit::write_provisional(&mut request).await?;
     let rights = &asker.principal.rights;
     Ok(cursor::with_cursor_encryption(services.as_ref(), rights, next.run(request)).await)
 }

@@ -147,6 +147,7 @@ pub(super) async fn authorize(
             return Err(AwsError::new(Exception::Forbidden, why));
         },
     }
+    crate::audit::write_provisional(&mut request).await?;
     Ok(next.run(request).await)
 }
 

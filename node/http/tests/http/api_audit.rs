@@ -211,12 +211,32 @@ async fn change_completes_and_is_audited_after_a_disconnect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn failed_audit_write_is_retried_without_blocking() {
+async fn a_change_is_rejected_if_its_entry_cannot_be_stored_first() {
     let api = Api::new().await;
     // The shards store the audit log, but not the catalog.
     api.node.ledger.refuse(Some(ProposeError::StorageFull));
+    let answer = api
+        .send("PUT", "/api/v1/sites/hq", &[JSON], r#"{"spec":{}}"#)
+        .await;
+    answer.assert_problem(503, "storage-full");
+    assert_eq!(api.get("/api/v1/sites/hq").await.status, 404);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_audit_write_is_retried_without_blocking() {
+    let api = Api::new().await;
+    api.node.ledger.hold();
     let site = r#"{"spec":{"address":"here"}}"#;
-    let answer = api.send("PUT", "/api/v1/sites/hq", &[JSON], site).await;
+    let fail_after_provisional_entry = async {
+        while api.node.ledger.held() == 0 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        assert_eq!(api.get("/api/v1/sites/hq").await.status, 404);
+        api.node.ledger.release();
+        api.node.ledger.refuse(Some(ProposeError::StorageFull));
+    };
+    let change = api.send("PUT", "/api/v1/sites/hq", &[JSON], site);
+    let (answer, ()) = tokio::join!(change, fail_after_provisional_entry);
     assert_eq!(answer.status, 201);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(log(&api, "").await, [] as [Value; 0]);

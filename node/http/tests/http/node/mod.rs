@@ -95,6 +95,11 @@ impl TestNode {
         };
         let commit = async {
             sleep(2 * STEP).await;
+            // The provisional audit entries of both requests come first.
+            for _ in 0..2 {
+                assert!(self.ledger.release_one());
+                sleep(STEP).await;
+            }
             assert!(self.ledger.held() > 0);
             self.ledger.release();
         };

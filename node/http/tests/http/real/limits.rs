@@ -57,7 +57,16 @@ async fn too_many_requests_of_one_device_are_429() {
         }
         answer.status
     }));
-    let answers = timeout(TIMEOUT, many).await.expect("in time");
+    let release_audit_entries = async {
+        while world.node.ledger.held() < 102 {
+            tokio::task::yield_now().await;
+        }
+        for _ in 0..102 {
+            world.node.ledger.release_one();
+        }
+    };
+    let both = futures_util::future::join(many, release_audit_entries);
+    let (answers, ()) = timeout(TIMEOUT, both).await.expect("in time");
     assert_eq!(
         answers.iter().filter(|status| **status == 200).count(),
         100,
