@@ -37,7 +37,7 @@ fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
     assert_eq!(meter.publish(TOPIC, r#"{"battery":5}"#), 0);
     meter.disconnect();
     assert_eq!(node.terminate(), Some(0));
-    let history = node.folder().join("data/history");
+    let history = node.folder().join("data/state/history");
     fs::remove_dir_all(&history).unwrap();
     fs::write(&history, "not a folder").unwrap();
     node.restart();

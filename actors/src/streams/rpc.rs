@@ -159,7 +159,7 @@ impl Rpc for HandOverLatest {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
-        checkpoint::accept(shard, self.devices)
+        checkpoint::accept(&shard, self.devices)
     }
 }
 

@@ -332,24 +332,6 @@ fn report_rpc_encoding_is_stable() {
             device: device("d"),
         }),
         StreamRequest::Statuses(GetStreamStatuses),
-        StreamRequest::Store(StoreReports { batches: vec![] }),
-        StreamRequest::HandOver(HandOverLatest {
-            shard: ShardId(3),
-            devices: vec![(
-                device("d"),
-                SavedValues {
-                    metrics: vec![(
-                        "a".to_owned(),
-                        Latest {
-                            value: 1.0,
-                            at: at(4),
-                        },
-                    )],
-                    saved_at: at(5),
-                    unregistered_at: Some(at(6)),
-                },
-            )],
-        }),
     ];
     let told = [
         StreamResponse::RejectedShards(vec![ShardId(3)]),
@@ -364,19 +346,13 @@ fn report_rpc_encoding_is_stable() {
             .into(),
         ),
         StreamResponse::Statuses([("s".to_owned(), status)].into()),
-        StreamResponse::Stored(StoreOutcome {
-            retry: vec![ShardId(3)],
-            failed: vec![ShardId(4)],
-        }),
     ];
     assert_eq!(
         asks.map(|ask| hex(&ask)),
         [
             "0001000000030101640173040502610a01000000000000f03f01016b027b7d01",
             "010164",
-            "02",
-            "0300",
-            "0403010164010161000000000000f03f04050106"
+            "02"
         ]
     );
     assert_eq!(
@@ -384,8 +360,30 @@ fn report_rpc_encoding_is_stable() {
         [
             "000103",
             "01010161000000000000f03f04",
-            "0201017301020304010501060172000000",
-            "0301030104"
+            "0201017301020304010501060172000000"
         ]
     );
+}
+
+#[test]
+fn store_and_hand_over_encoding_is_stable() {
+    let at = Timestamp::from_millis;
+    let store = StreamRequest::Store(StoreReports { batches: vec![] });
+    assert_eq!(hex(&store), "0300");
+    let stored = StreamResponse::Stored(StoreOutcome {
+        retry: vec![ShardId(3)],
+        failed: vec![ShardId(4)],
+    });
+    assert_eq!(hex(&stored), "0301030104");
+    let (value, saved_at) = (1.0, at(5));
+    let saved = SavedValues {
+        metrics: vec![("a".to_owned(), Latest { value, at: at(4) })],
+        saved_at,
+        unregistered_at: Some(at(6)),
+    };
+    let hand_over = StreamRequest::HandOver(HandOverLatest {
+        shard: ShardId(3),
+        devices: vec![(device("d"), saved)],
+    });
+    assert_eq!(hex(&hand_over), "0403010164010161000000000000f03f04050106");
 }

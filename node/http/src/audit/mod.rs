@@ -107,12 +107,13 @@ impl Audit {
                 if let Some(payer) = payer {
                     self.rate.charge(payer, entry.estimated_bytes());
                 }
-                return match provisional {
+                match provisional {
                     Some((shard, stamp)) => {
-                        self.journal.finish(shard, Entry { stamp, ..entry }).await
+                        self.journal.finish(shard, Entry { stamp, ..entry }).await;
                     },
                     None => self.journal.write(entry).await,
-                };
+                }
+                return;
             },
             AuditOutcome::Refused => self.journal.record_denial(entry),
             AuditOutcome::Changed | AuditOutcome::Nothing => {},
