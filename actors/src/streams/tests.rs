@@ -1,6 +1,6 @@
 //! Report forwarding with owner changes, lost responses and leaderless shards.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use umbel_core::{
@@ -9,16 +9,19 @@ use umbel_core::{
     ids::{NodeId, ShardId},
     message::{Message, Qos},
     query::Query,
-    streams::{Author, Event, Failure, HistoryPort, Latest, Readings, Report, Status, TELEMETRY},
+    streams::{
+        Author, Event, Failure, HistoryPort, Latest, NotStored, OnStored, Readings, Report, Status,
+        TELEMETRY,
+    },
     time::Timestamp,
 };
 
 use super::rpc::{
-    Batch, ForwardReports, Forwarded, GetLatestValues, GetStreamStatuses, StreamRequest,
-    StreamResponse,
+    Batch, ForwardReports, Forwarded, GetLatestValues, GetStreamStatuses, HandOverLatest,
+    SavedValues, StoreOutcome, StoreReports, StreamRequest, StreamResponse,
 };
 use crate::{
-    Filter,
+    Filter, Receipt,
     heartbeats::cluster_tests::hex,
     ports::Clock as _,
     rpc::RequestId,
@@ -30,10 +33,11 @@ use crate::{
 
 /// The history of all nodes.
 #[derive(Default)]
-struct History(Mutex<Vec<Report>>);
+struct History(Mutex<Vec<Report>>, Mutex<Vec<OnStored>>);
 
 impl HistoryPort for History {
-    fn append(&self, reports: Vec<Report>) {
+    fn append(&self, reports: Vec<Report>, on_stored: Option<OnStored>) {
+        self.1.lock().extend(on_stored);
         self.0.lock().extend(reports);
     }
 }
@@ -68,6 +72,14 @@ fn publish(net: &TestCluster, node: u64, id: &str, payload: String) {
 
 fn report(net: &TestCluster, node: u64, id: &str, n: u32) {
     publish(net, node, id, format!(r#"{{"n":{n}}}"#));
+}
+
+/// Publishes a report of the device `d` with QoS 1.
+fn report_acknowledged(net: &TestCluster, node: u64) -> Receipt {
+    let (topic, payload) = ("umbel/devices/d/telemetry".to_owned(), r#"{"n":1}"#.into());
+    let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, net.clock.wall());
+    let tapped = net.router(node).tap(&message, Author::Trusted);
+    tapped.writes.history.expect("the publisher waits")
 }
 
 fn status(net: &TestCluster, node: u64) -> Status {
@@ -105,6 +117,40 @@ async fn reports_wait_for_an_owner_and_arrive_once_and_in_order() {
 }
 
 #[tokio::test]
+async fn a_publisher_gets_the_result_of_the_history_write_also_after_a_lost_response() {
+    let net = TestCluster::new(2).await;
+    let history = History::attach(&net, 2);
+    let mut sent = 0;
+    for gateway in [1, 2] {
+        for result in [Ok(()), Err(NotStored)] {
+            net.lose_next("reports", || {});
+            let receipt = report_acknowledged(&net, gateway);
+            sent += 1;
+            history.values(sent).await;
+            assert_eq!(receipt.result(), None);
+            let on_stored = history.1.lock().pop().expect("the owner waits");
+            on_stored(result);
+            assert_eq!(receipt.wait().await, result);
+        }
+    }
+    assert_eq!(history.0.lock().len(), sent, "a retry writes nothing");
+
+    net.node(1).nodes.set_oldest_release(Release::V0_2);
+    assert_eq!(report_acknowledged(&net, 1).wait().await, Ok(()));
+    assert!(history.1.lock().is_empty(), "an older owner cannot wait");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publisher_is_rejected_when_its_shard_stays_without_an_owner() {
+    let net = TestCluster::new(2).await;
+    let history = History::attach(&net, 2);
+    net.set_owner(shard("d"), None);
+    assert_eq!(report_acknowledged(&net, 1).wait().await, Err(NotStored));
+    net.set_owner(shard("d"), Some(2));
+    assert_eq!(history.values(1).await, [1.0]);
+}
+
+#[tokio::test]
 async fn a_shard_without_an_owner_fills_its_queue_and_not_that_of_the_others() {
     let net = TestCluster::new(2).await;
     let history = History::attach(&net, 2);
@@ -120,6 +166,7 @@ async fn a_shard_without_an_owner_fills_its_queue_and_not_that_of_the_others() {
     }
     let failure = status(&net, 1).last_failure.expect("a sample");
     assert!(failure.reason.contains("the queue for"), "{failure:?}");
+    assert_eq!(report_acknowledged(&net, 1).result(), Some(Err(NotStored)));
     report(&net, 1, &other, 7);
     assert_eq!(history.values(1).await, [7.0]);
 }
@@ -165,6 +212,56 @@ async fn devices_are_found_by_their_latest_values_until_they_are_deleted() {
         .local()
         .each_latest("n", |id, latest| left.push((id.clone(), latest.value)));
     assert_eq!(left, [(device("high"), 80.0)]);
+}
+
+/// Waits until a node has loaded the shard of `id`, and its latest `n` is `expected`.
+async fn wait_for_latest(net: &TestCluster, node: u64, id: &str, expected: Option<f64>) {
+    let router = net.router(node);
+    let shard = router.local().shard_of_key(id);
+    eventually("the owner has the value", || {
+        let is_loaded = shard.term().is_ok() && shard.latest.read().is_loaded;
+        is_loaded && shard.metric(&device(id), "n") == expected
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn latest_values_follow_their_shard_and_saved_ones_survive_a_kill() {
+    let net = TestCluster::new(3).await;
+    let router = net.router(1);
+    for id in ["kept", "reused"] {
+        let created = router.create_device(&device(id), "{}".into()).await;
+        created.expect("created");
+    }
+    net.set_all_owners(Some(2));
+    let all = ["kept", "reused", "unregistered"];
+    for id in all {
+        report(&net, 1, id, 5);
+        wait_for_latest(&net, 2, id, Some(5.0)).await;
+    }
+    net.set_all_owners(Some(3));
+    for id in all {
+        wait_for_latest(&net, 3, id, Some(5.0)).await;
+    }
+    net.router(3)
+        .save_latest_values(Duration::from_secs(10))
+        .await;
+    let reused = device("reused");
+    router.delete_device(&reused, None).await.expect("deleted");
+    eventually("time has passed", {
+        let saved_at = net.clock.wall();
+        let net = &net;
+        move || net.clock.wall() > saved_at
+    })
+    .await;
+    let created = router.create_device(&reused, "{}".into()).await;
+    created.expect("created");
+
+    net.kill(3);
+    net.set_all_owners(Some(1));
+    for (id, expected) in all.into_iter().zip([Some(5.0), None, Some(5.0)]) {
+        wait_for_latest(&net, 1, id, expected).await;
+    }
 }
 
 #[tokio::test]
@@ -266,4 +363,27 @@ fn report_rpc_encoding_is_stable() {
             "0201017301020304010501060172000000"
         ]
     );
+}
+
+#[test]
+fn store_and_hand_over_encoding_is_stable() {
+    let at = Timestamp::from_millis;
+    let store = StreamRequest::Store(StoreReports { batches: vec![] });
+    assert_eq!(hex(&store), "0300");
+    let stored = StreamResponse::Stored(StoreOutcome {
+        retry: vec![ShardId(3)],
+        failed: vec![ShardId(4)],
+    });
+    assert_eq!(hex(&stored), "0301030104");
+    let (value, saved_at) = (1.0, at(5));
+    let saved = SavedValues {
+        metrics: vec![("a".to_owned(), Latest { value, at: at(4) })],
+        saved_at,
+        unregistered_at: Some(at(6)),
+    };
+    let hand_over = StreamRequest::HandOver(HandOverLatest {
+        shard: ShardId(3),
+        devices: vec![(device("d"), saved)],
+    });
+    assert_eq!(hex(&hand_over), "0403010164010161000000000000f03f04050106");
 }
