@@ -130,7 +130,7 @@ async fn a_handover_moves_records_and_dead_letters_and_stops_at_a_full_spool() {
     let [(_, source), (_, heir)] = dirs.each_ref().map(|dir| queue(dir.path()));
     write(&source, 61).await;
     write(&heir, 60).await;
-    let mut first = source.read(1, 1).await.unwrap();
+    let mut first = source.read(1, 512).await.unwrap();
     let letter = StoredDeadLetter {
         at: Timestamp::default(),
         reason: "rejected".to_owned(),
