@@ -248,12 +248,7 @@ async fn latest_values_follow_their_shard_and_saved_ones_survive_a_kill() {
         .await;
     let reused = device("reused");
     router.delete_device(&reused, None).await.expect("deleted");
-    eventually("time has passed", {
-        let saved_at = net.clock.wall();
-        let net = &net;
-        move || net.clock.wall() > saved_at
-    })
-    .await;
+    net.clock.advance(Duration::from_millis(1));
     let created = router.create_device(&reused, "{}".into()).await;
     created.expect("created");
 

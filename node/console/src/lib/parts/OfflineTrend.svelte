@@ -18,7 +18,7 @@
     { every: 60 },
   );
   // Without a node's history, its devices appear to have had their current state for the whole period.
-  const isIncomplete = $derived(Boolean(outages.value?.missing_nodes?.length));
+  const isIncomplete = $derived(Boolean(outages.value?.missing_nodes?.length || outages.value?.lost_nodes?.length));
   const points = $derived([...(outages.value?.points ?? []), { at: 'now', offline }]);
   const peak = $derived(Math.max(0, ...points.map((point) => point.offline)));
 </script>
@@ -38,7 +38,7 @@
         {/each}
       </div>
       <div class="axis muted" aria-hidden="true"><span>6 h ago</span><span>3 h ago</span><span>now</span></div>{/if}
-    <PartialDataWarning nodes={outages.value?.missing_nodes} />
+    <PartialDataWarning nodes={outages.value?.missing_nodes} lost={outages.value?.lost_nodes} />
   </Loaded>
 </Card>
 

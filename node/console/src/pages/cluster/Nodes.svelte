@@ -18,7 +18,7 @@
     undrain: ['Undrain', 'The node will own shards and accept clients again.'],
     remove: [
       'Remove',
-      'The node leaves the cluster permanently, and its replicas move to other nodes. Do not remove a node that will return.',
+      'The node leaves the cluster permanently, and its replicas and data move to other nodes. Do not remove a node that will return.',
     ],
   } as const;
 
@@ -127,8 +127,7 @@
     <p>{ACTIONS[order][1]}</p>
     {#if order === 'remove' && isAway(node)}
       <label class="row">
-        <input type="checkbox" bind:checked={force} /> Force: the node is lost, so remove it without waiting for its replicas
-        to move
+        <input type="checkbox" bind:checked={force} /> Force: remove the node now, and lose its history, attachments and undelivered sink records
       </label>
     {/if}
   </Dialog>

@@ -42,8 +42,8 @@
   {/snippet}
   <div class="stack tight">
     <Loaded of={page}>
-      {#snippet children({ items, missing_nodes })}
-        <PartialDataWarning nodes={missing_nodes} />
+      {#snippet children({ items, missing_nodes, lost_nodes })}
+        <PartialDataWarning nodes={missing_nodes} lost={lost_nodes} />
         {#if items.length === 0}<p class="muted">No entries found.</p>{/if}
         <ol>
           {#each items as entry, index (index)}

@@ -40,7 +40,7 @@
 <div class="stack tight">
   <Loaded of={chart}>
     {#snippet children({ lines, last, missing })}
-      <PartialDataWarning nodes={missing} />
+      <PartialDataWarning nodes={missing} lost={last?.lost_nodes} />
       {#if last && lines.some(({ times }) => times.length > 0)}
         <Lines {lines} label={metric} {unit} from={seconds(last.from)} to={seconds(last.to)} {onrange} />
       {:else if missing.length === 0}

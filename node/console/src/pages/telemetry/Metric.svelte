@@ -31,7 +31,7 @@
 <div class="stack tight" style:min-height="{height + 18}px">
   <Loaded of={history}>
     {#snippet children(value)}
-      <PartialDataWarning nodes={value.missing_nodes} />
+      <PartialDataWarning nodes={value.missing_nodes} lost={value.lost_nodes} />
       {#if value.points.length > 0}
         <Chart
           points={value.points}

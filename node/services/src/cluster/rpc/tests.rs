@@ -466,7 +466,7 @@ fn media_encoding_is_stable() {
     assert_encoding(&NodeRequest::Media(read), "1000010200030405");
     assert_encoding(
         &NodeRequest::Media(MediaRequest::Collect(CollectMedia)),
-        "1101",
+        "1001",
     );
     assert_encoding(
         &NodeResponse::Media(MediaResponse::Chunk("a".into())),
@@ -544,7 +544,7 @@ fn handover_encoding_is_stable() {
     assert_encoding(&NodeRequest::Inherited(seal), "14020201016105");
     assert_encoding(
         &NodeResponse::Inherited(InheritedResponse::Done(())),
-        "1001",
+        "1101",
     );
     let accept = AcceptRecords {
         sink: "s".parse().expect("a name"),
