@@ -126,15 +126,7 @@ fn decide_simple(
             &[NodeState::Draining, NodeState::Drained, NodeState::Leaving],
             NodeState::Active,
         ),
-        Command::Drained { node } if member(map, *node)?.state == NodeState::Leaving => {
-            if map.hands_over_data() {
-                return Ok(Vec::new());
-            }
-            mark_removed(map, *node)
-        },
-        Command::Drained { node } => {
-            transition_node(map, *node, &[NodeState::Draining], NodeState::Drained)
-        },
+        Command::Drained { node } => drained(map, *node),
         Command::Remove { node, force } => remove(map, *node, *force, now),
         Command::HandedOver { node, heir } => handed_over(map, *node, *heir, now),
         Command::Assign {
@@ -149,7 +141,7 @@ fn decide_simple(
         } else {
             vec![Row::Settings(*settings)]
         }),
-        // Handled by `counted`.
+        // Handled by `decide_with_counters`.
         Command::Init(_)
         | Command::CreateToken { .. }
         | Command::Admit { .. }
@@ -159,6 +151,16 @@ fn decide_simple(
             what: "command".into(),
         }),
     }
+}
+
+fn drained(map: &ClusterMap, node: NodeId) -> Result<Vec<Row>, ClusterCommandError> {
+    if member(map, node)?.state != NodeState::Leaving {
+        return transition_node(map, node, &[NodeState::Draining], NodeState::Drained);
+    }
+    if map.hands_over_data() {
+        return Ok(Vec::new());
+    }
+    mark_removed(map, node)
 }
 
 pub(super) fn member(map: &ClusterMap, id: NodeId) -> Result<&Node, ClusterCommandError> {
