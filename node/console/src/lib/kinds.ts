@@ -109,7 +109,8 @@ export const KINDS: Record<string, Kind> = {
     label: 'Settings',
     singular: 'setting',
     onlyName: 'events',
-    about: 'The setting events selects which AWS registry events Umbel publishes. The setting hold keeps older rollouts, jobs and commands from devices until you delete it.',
+    about:
+      'The setting events selects which AWS registry events Umbel publishes. The setting hold keeps older rollouts, jobs and commands from devices until you delete it.',
     columns: [],
     example: { thing: true },
   },

@@ -127,7 +127,8 @@
     <p>{ACTIONS[order][1]}</p>
     {#if order === 'remove' && isAway(node)}
       <label class="row">
-        <input type="checkbox" bind:checked={force} /> Force: remove the node now, and lose its history, attachments and undelivered sink records
+        <input type="checkbox" bind:checked={force} /> Force: remove the node now, and lose its history, attachments and undelivered
+        sink records
       </label>
     {/if}
   </Dialog>
