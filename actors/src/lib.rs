@@ -63,6 +63,7 @@ pub use config::{Config, FailPoint};
 pub use controllers::client::{ControllerStore, GroupScan};
 pub use events::{
     client::{DeletionSummary, EventStore},
+    restore::relocate_media,
     rpc::{EventPage, Written},
 };
 pub use feed::{Delivery, Events, FleetEvent, FleetEventKind};

@@ -165,6 +165,12 @@ pub struct BackupArgs {
     /// Check that this backup is complete and readable, instead of creating one. Needs no running node.
     #[arg(long, value_name = "FILE", conflicts_with = "out")]
     pub verify: Option<PathBuf>,
+    /// Also back up the telemetry history and the timelines. All nodes must be running.
+    #[arg(long, conflicts_with = "verify")]
+    pub history: bool,
+    /// Also back up the media files on the disks of the nodes. All nodes must be running.
+    #[arg(long, conflicts_with = "verify")]
+    pub media: bool,
     /// Also back up the key that decrypts the CA keys, encrypted with the passphrase in the first line of this file. With
     /// --verify, check the passphrase.
     #[arg(long, value_name = "FILE")]

@@ -31,6 +31,7 @@ mod gossip;
 mod heartbeats;
 mod history;
 mod lists;
+mod lost_disks;
 mod maintenance;
 mod owner;
 mod partition;

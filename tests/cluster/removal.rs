@@ -10,11 +10,11 @@ use umbel_tests::{Cluster, Member, Outcome, Receiver, Session, eventually};
 
 const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
-fn ctl(node: &Member, arguments: &[&str]) -> Outcome {
+pub(super) fn ctl(node: &Member, arguments: &[&str]) -> Outcome {
     node.umbel(&[&["ctl", "--server", &node.server(), "node"], arguments].concat())
 }
 
-fn put(node: &Member, path: &str, body: &[u8]) {
+pub(super) fn put(node: &Member, path: &str, body: &[u8]) {
     eventually(format!("PUT {path}"), || {
         let status = node.http("PUT", path, &JSON, body).ok()?.status;
         (status < 300).then_some(())
@@ -22,7 +22,7 @@ fn put(node: &Member, path: &str, body: &[u8]) {
 }
 
 /// Publishes the value of the metric `t`, and waits until the history has `count` samples.
-fn report(node: &Member, device: &str, value: u64, count: usize) {
+pub(super) fn report(node: &Member, device: &str, value: u64, count: usize) {
     let mut session = node.connect(Session::new(device));
     let topic = format!("umbel/devices/{device}/telemetry");
     session.publish(&topic, &json!({ "t": value }).to_string());
@@ -32,8 +32,10 @@ fn report(node: &Member, device: &str, value: u64, count: usize) {
     });
 }
 
-fn history(node: &Member, device: &str) -> Option<Value> {
-    node.get(&format!("/api/v1/devices/{device}/history?metric=t"))
+pub(super) fn history(node: &Member, device: &str) -> Option<Value> {
+    node.get(&format!(
+        "/api/v1/devices/{device}/history?metric=t&from=-3d"
+    ))
 }
 
 /// F28: the second node to leave is the heir of the first, so it passes on inherited data too.

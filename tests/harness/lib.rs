@@ -20,6 +20,7 @@ mod node;
 mod postgres;
 mod programs;
 mod receiver;
+mod s3;
 mod servers;
 mod session;
 mod site_proxy;
@@ -40,6 +41,7 @@ pub use programs::{
     python, schemathesis, search_path, spawn_python, umbel,
 };
 pub use receiver::{Received, Receiver, Reply};
+pub use s3::S3Server;
 pub use servers::{Server, tansu, venv};
 pub use session::{Message, Session, Will};
 pub use site_proxy::TcpProxy;

@@ -5,12 +5,11 @@ use std::{
     io::Write as _,
     net::TcpStream,
     path::{Path, PathBuf},
-    process::Command,
     thread,
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{BackgroundProcess, Cluster, ConfiguredNode, HttpResponse, Member, eventually};
+use umbel_tests::{Cluster, ConfiguredNode, HttpResponse, Member, S3Server, eventually};
 
 pub(super) const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -212,39 +211,10 @@ fn a_full_store_is_reported_and_retention_frees_space() {
 #[ignore = "system: needs rclone"]
 #[expect(clippy::too_many_lines, reason = "one scenario")]
 fn files_go_to_an_s3_store_that_checks_signatures() {
-    let rclone = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/rclone/bin/rclone");
-    let store = tempfile::tempdir().unwrap();
-    let (bucket, log) = (store.path().join("root/clips"), store.path().join("log"));
-    fs::create_dir_all(&bucket).unwrap();
-    let mut serve = Command::new(rclone);
-    serve.args([
-        "serve",
-        "s3",
-        "root",
-        "--addr",
-        "127.0.0.1:0",
-        "--auth-key",
-        "umbel,right",
-    ]);
-    let _server = BackgroundProcess::start(serve.args(["--log-file", "log"]).current_dir(&store));
-    let address = eventually("rclone listens", || {
-        let log = fs::read_to_string(&log).ok()?;
-        Some(
-            log.split_once("[http://")?
-                .1
-                .split_once(['/', ']'])?
-                .0
-                .to_owned(),
-        )
-    });
+    let store = S3Server::start();
+    let bucket = store.bucket();
     let node = |secret: &str| {
-        let config = format!(
-            "[media]\ns3_endpoint = \"http://{address}\"\ns3_bucket = \"clips\"\ns3_access_key = \"umbel\"\n\
-             s3_secret_key_file = \"@/secret\"\n"
-        );
-        let node = start_standalone(&config, |folder| {
-            fs::write(folder.join("secret"), secret).unwrap();
-        });
+        let node = start_standalone(&store.config(secret), |_| {});
         node.http("PUT", "/api/v1/devices/cam", &[JSON], b"{}");
         node
     };

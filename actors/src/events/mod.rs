@@ -4,6 +4,7 @@ pub(crate) mod client;
 mod expiry;
 mod owner;
 mod queries;
+pub(crate) mod restore;
 pub(crate) mod rows;
 pub(crate) mod rpc;
 pub(crate) mod sink_observer;

@@ -29,7 +29,7 @@ use umbel_storage::{
 
 use crate::{model::Refused, records::Rows};
 
-const FORMAT: u8 = 1;
+pub(super) const FORMAT: u8 = 1;
 pub(super) const HOUR_MILLIS: u64 = 3_600_000;
 
 pub(super) const EVENT: u8 = b'e';

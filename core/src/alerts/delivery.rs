@@ -50,7 +50,7 @@ pub(super) enum NotificationState {
     /// A notification has been due since this time.
     Due(Event, Timestamp),
     /// A delivery was created at this time.
-    Told(Timestamp),
+    Notified(Timestamp),
     /// The delivery failed permanently at this time, with this channel revision.
     Failed(Timestamp, u64),
 }

@@ -94,7 +94,7 @@ impl Alerts {
             for (alert, _) in &delivery.events {
                 let notices = self.by_id.get_mut(alert).map(|alert| &mut alert.notices);
                 let notice = notices.and_then(|notices| notices.get_mut(&delivery.channel));
-                if let Some(notice @ NotificationState::Told(_)) = notice {
+                if let Some(notice @ NotificationState::Notified(_)) = notice {
                     *notice = NotificationState::Failed(now, delivery.revision);
                     self.changed.insert(Key::Alert(*alert));
                 }
@@ -173,7 +173,7 @@ impl Alerts {
                     NotificationState::Due(event, since) => {
                         Some((*event, Reverse(alert.severity), alert.id, *since))
                     },
-                    NotificationState::Told(_) | NotificationState::Failed(..) => None,
+                    NotificationState::Notified(_) | NotificationState::Failed(..) => None,
                 });
         let mut due: Vec<_> = due.collect();
         let oldest = due.iter().map(|(.., since)| *since).min()?;
@@ -193,7 +193,7 @@ impl Alerts {
             let notices = &mut self.by_id.get_mut(&id)?.notices;
             match event {
                 Event::Firing | Event::Reminder => {
-                    notices.insert(channel.name.clone(), NotificationState::Told(now))
+                    notices.insert(channel.name.clone(), NotificationState::Notified(now))
                 },
                 Event::Resolved => notices.remove(&channel.name),
             };
@@ -276,9 +276,9 @@ fn next_notice(
             .then_some(NotificationState::Due(Event::Resolved, now)),
         (NotificationState::Due(Event::Firing, _), State::Silenced) => None,
         (NotificationState::Due(Event::Reminder, since), _) if !is_loud => {
-            Some(NotificationState::Told(since))
+            Some(NotificationState::Notified(since))
         },
-        (NotificationState::Told(at), _) if is_loud && is_late(at) => {
+        (NotificationState::Notified(at), _) if is_loud && is_late(at) => {
             Some(NotificationState::Due(Event::Reminder, now))
         },
         (NotificationState::Failed(at, revision), _)

@@ -241,7 +241,7 @@ impl Alert {
             let told = self
                 .notices
                 .values_mut()
-                .filter(|notice| matches!(notice, NotificationState::Told(_)));
+                .filter(|notice| matches!(notice, NotificationState::Notified(_)));
             told.for_each(|notice| *notice = NotificationState::Due(Event::Reminder, now));
         }
         true

@@ -8,13 +8,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use metrics::counter;
+use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use umbel_core::time::Timestamp;
 
-use crate::{key::DAY, metrics::DAMAGED};
+use crate::{
+    key::DAY,
+    metrics::{BYTES, DAMAGED},
+};
 
 const DB_SUFFIX: &str = ".db";
+pub(crate) const JOURNAL_SUFFIX: &str = ".journal";
 /// Suffix of a file that is too corrupt to write to. It stays until its retention ends, to allow
 /// manual repair.
 const DAMAGED_SUFFIX: &str = ".damaged";
@@ -65,6 +69,8 @@ pub(crate) struct Folder {
     pub(crate) path: PathBuf,
     /// Files whose corruption is already logged.
     told: Mutex<BTreeSet<PathBuf>>,
+    /// This folder's share of the size gauge, to which all stores of a node contribute.
+    reported_bytes: Mutex<f64>,
 }
 
 impl Folder {
@@ -73,6 +79,7 @@ impl Folder {
             part,
             path: root.join(part.name()),
             told: Mutex::default(),
+            reported_bytes: Mutex::default(),
         }
     }
 
@@ -97,20 +104,22 @@ impl Folder {
     /// Lists the files, oldest first.
     pub(crate) fn periods(&self) -> io::Result<Vec<Period>> {
         let names = self.names()?.into_iter();
-        let periods = names.filter_map(|name| {
-            let aside = name.strip_suffix(DAMAGED_SUFFIX);
-            let date = aside.unwrap_or(&name).strip_suffix(DB_SUFFIX)?;
-            let day = if self.part == Part::Hourly { "-01" } else { "" };
-            let start = Timestamp::parse(&format!("{date}{day}T00:00:00Z"))?;
-            Some(Period {
-                path: self.path.join(&name),
-                is_set_aside: aside.is_some(),
-                ..self.period(start.millis() / DAY)
-            })
-        });
-        let mut periods: Vec<_> = periods.collect();
+        let mut periods: Vec<_> = names.filter_map(|name| self.parse_period(&name)).collect();
         periods.sort();
         Ok(periods)
+    }
+
+    /// Returns `None` unless `name` is the file of a day or a month.
+    pub(crate) fn parse_period(&self, name: &str) -> Option<Period> {
+        let aside = name.strip_suffix(DAMAGED_SUFFIX);
+        let date = aside.unwrap_or(name).strip_suffix(DB_SUFFIX)?;
+        let day = if self.part == Part::Hourly { "-01" } else { "" };
+        let start = Timestamp::parse(&format!("{date}{day}T00:00:00Z"))?;
+        Some(Period {
+            path: self.path.join(name),
+            is_set_aside: aside.is_some(),
+            ..self.period(start.millis() / DAY)
+        })
     }
 
     /// Lists all entry names. The directory is created lazily, so a missing one counts as empty.
@@ -123,11 +132,16 @@ impl Folder {
         names.collect()
     }
 
-    /// Returns the total size of the files.
-    pub(crate) fn bytes(&self) -> u64 {
+    /// Returns the total size of the files, and updates the gauge.
+    pub(crate) fn measure(&self) -> u64 {
         let names = self.names().unwrap_or_default().into_iter();
         let files = names.filter_map(|name| fs::metadata(self.path.join(name)).ok());
-        files.map(|file| file.len()).sum()
+        let bytes: u64 = files.map(|file| file.len()).sum();
+        #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
+        let current = bytes as f64;
+        let previous = std::mem::replace(&mut *self.reported_bytes.lock(), current);
+        gauge!(BYTES, "part" => self.part.name()).increment(current - previous);
+        bytes
     }
 
     /// Creates a file with mode 0600, or truncates an existing one.
@@ -159,6 +173,18 @@ impl Folder {
         fs::rename(path, with_suffix(path, DAMAGED_SUFFIX))?;
         remove(path)
     }
+}
+
+/// Lists the entries of a directory whose names are numbers, in ascending order.
+pub(crate) fn numbered_entries(directory: &Path) -> io::Result<Vec<u64>> {
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?.collect::<Result<Vec<_>, _>>()?,
+    };
+    let number = |entry: &fs::DirEntry| entry.file_name().to_str()?.parse().ok();
+    let mut numbers: Vec<_> = entries.iter().filter_map(number).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
 }
 
 /// Removes a database and its auxiliary files, if they exist.

@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use umbel_core::time::Timestamp;
 
 use crate::{
-    Config, Environment, History,
-    files::{Folder, Part},
+    Config, Environment, FilePath, History,
+    files::{Folder, numbered_entries},
 };
 
 const INHERITED: &str = "inherited";
@@ -35,6 +35,8 @@ pub struct Inherited {
     config: Config,
     environment: Arc<PausableClock>,
     open: Mutex<BTreeMap<u64, Arc<History>>>,
+    /// Held while the temporary file of a snapshot has a name.
+    pub(crate) snapshotting: Mutex<()>,
 }
 
 struct PausableClock {
@@ -61,6 +63,7 @@ impl Inherited {
             config,
             environment: Arc::new(PausableClock { inner, paused_at }),
             open: Mutex::default(),
+            snapshotting: Mutex::default(),
         }
     }
 
@@ -83,12 +86,7 @@ impl Inherited {
 
     /// Lists the histories on this disk, including incomplete copies.
     pub fn origins(&self) -> io::Result<Vec<u64>> {
-        let entries = match fs::read_dir(self.config.folder.join(INHERITED)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?.collect::<Result<Vec<_>, _>>()?,
-        };
-        let origin = |entry: &fs::DirEntry| entry.file_name().to_str()?.parse().ok();
-        Ok(entries.iter().filter_map(origin).collect())
+        numbered_entries(&self.config.folder.join(INHERITED))
     }
 
     /// Starts the store of a complete copy, unless it is running. `None` if it has no files.
@@ -117,23 +115,15 @@ impl Inherited {
 
     /// Lists the files that a copy needs.
     pub fn manifest(&self, origin: Option<u64>) -> io::Result<Manifest> {
-        let mut manifest = Manifest::new();
-        for part in Part::ALL {
-            let folder = Folder::new(&self.root(origin), part);
+        let (root, mut manifest) = (self.root(origin), Manifest::new());
+        for path in FilePath::list(&root)? {
+            let file = match fs::metadata(path.resolve(&root)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                file => file?,
+            };
             // Queries create and delete SQLite's shared memory file and an empty write-ahead log.
-            for name in folder
-                .names()?
-                .iter()
-                .filter(|name| !name.ends_with("-shm"))
-            {
-                let file = match fs::metadata(folder.path.join(name)) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                    file => file?,
-                };
-                if file.len() > 0 {
-                    let path = format!("{}/{name}", part.name());
-                    manifest.insert(path, (file.len(), file.modified()?));
-                }
+            if file.len() > 0 && !path.name.ends_with("-shm") {
+                manifest.insert(path.to_string(), (file.len(), file.modified()?));
             }
         }
         Ok(manifest)
@@ -198,26 +188,21 @@ impl Inherited {
             }
             // Up to the parent of the history's directory, which may be new too.
             let (folder, _) = self.locate(Some(origin), path)?;
-            folders.extend(folder.path.ancestors().take(5).map(PathBuf::from));
+            let depth = path.split('/').count() + 3;
+            folders.extend(folder.path.ancestors().take(depth).map(PathBuf::from));
         }
         let mut folders = folders.iter().filter(|folder| folder.is_dir());
         folders.try_for_each(|folder| File::open(folder)?.sync_all())
     }
 
-    fn root(&self, origin: Option<u64>) -> PathBuf {
+    pub(crate) fn root(&self, origin: Option<u64>) -> PathBuf {
         let own = &self.config.folder;
         origin.map_or_else(|| own.clone(), |id| own.join(format!("{INHERITED}/{id}")))
     }
 
-    /// Resolves a path of a manifest. It comes from another node, so it must stay inside the store.
     fn locate(&self, origin: Option<u64>, path: &str) -> io::Result<(Folder, PathBuf)> {
-        let found = path.split_once('/').and_then(|(part, name)| {
-            let part = Part::ALL.into_iter().find(|known| known.name() == part)?;
-            let folder = Folder::new(&self.root(origin), part);
-            let path = folder.path.join(name);
-            (!name.contains('/') && name != "..").then_some((folder, path))
-        });
-        found.ok_or_else(|| io::Error::other(format!("`{path}` is not a history file")))
+        let (root, path) = (self.root(origin), FilePath::parse(path)?);
+        Ok((path.folder(&root), path.resolve(&root)))
     }
 }
 

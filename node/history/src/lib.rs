@@ -16,6 +16,7 @@
 //!
 //! This crate deliberately has no knowledge of the cluster or of permissions, and no clock of its own.
 
+pub mod archive;
 mod codec;
 mod error;
 mod event;
@@ -25,8 +26,10 @@ mod inherited;
 mod key;
 pub mod metrics;
 mod partition;
+mod path;
 mod query;
 mod read;
+mod snapshot;
 mod store;
 mod summary;
 mod write;
@@ -37,9 +40,11 @@ mod tests;
 pub use event::{Event, Kind, PresenceSnapshot};
 pub use inherited::{Inherited, Manifest};
 pub use key::KeyRange;
+pub use path::FilePath;
 pub use query::{
     Bucket, Devices, Entry, FirstChange, LimitExceeded, Outage, Position, Query, QueryResult,
     Sample, Target, TimeRange,
 };
+pub use snapshot::{Snapshot, Stage};
 pub use store::{Appender, Config, Environment, History};
 pub use summary::Summary;

@@ -8,7 +8,7 @@ use crate::{
     codec::row::Dictionary,
     error::FileError,
     files::{self, Folder},
-    key::{self, Key, KeyRange, LATE},
+    key::{self, Key, KeyRange, LATE, WINDOWS_PER_DAY},
 };
 
 /// `user_version` of our files.
@@ -190,6 +190,26 @@ impl Partition {
             self.connection
                 .query_row(select, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
         Ok(first.map(key::window_of).zip(last.map(key::window_of)))
+    }
+
+    /// Returns a half-open range that contains the time of every chunk in the file of `day`.
+    pub(crate) fn time_range(&self, day: u64) -> (u64, u64) {
+        let (from, _) = key::on_time_range(day * WINDOWS_PER_DAY);
+        let (_, to) = key::on_time_range((day + 1) * WINDOWS_PER_DAY - 1);
+        let (first, last) = self.late.unwrap_or((from, from));
+        (from.min(first), to.max(last.saturating_add(1)))
+    }
+
+    /// Writes a consistent copy into an empty file. The writer of the original can continue.
+    pub(crate) fn copy_to(self, target: &Path) -> Result<(), FileError> {
+        // A relative name that starts with `file:` would be read as a URI.
+        let name = std::path::absolute(target)?;
+        self.connection.execute_batch("COMMIT")?;
+        self.execute("VACUUM INTO ?1", [name.to_string_lossy()])?;
+        Ok(
+            connect(target)?
+                .execute_batch("PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL")?,
+        )
     }
 
     /// Returns the last journal file whose records of `slot` are in this file.

@@ -18,9 +18,10 @@ use umbel_core::{
 use crate::{
     codec::{batch::Batch, column::Number},
     event::{Event, Kind},
-    files::{Folder, Part},
+    files::{Folder, Part, numbered_entries},
     head::Head,
     metrics::{DROPPED, QUEUE_FULL},
+    path::{RESTORED, store_root},
     query::{Query, QueryResult},
     read,
     write::Writer,
@@ -55,6 +56,16 @@ pub struct Config {
     pub memory_bytes_max: usize,
 }
 
+impl Config {
+    pub(crate) const fn retention(&self, part: Part) -> Duration {
+        match part {
+            Part::Samples => self.keep_raw,
+            Part::Hourly => self.keep_hourly,
+            Part::Changes | Part::Events => self.keep_events,
+        }
+    }
+}
+
 /// Source of time and free disk space. Tests provide their own.
 pub trait Environment: Send + Sync + 'static {
     /// Returns the wall time of the clock that timestamps arrivals.
@@ -86,6 +97,26 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub(crate) fn new(config: Config, environment: Arc<dyn Environment>) -> Self {
+        let table = |part| {
+            Arc::new(Table {
+                folder: Folder::new(&config.folder, part),
+                head: RwLock::default(),
+            })
+        };
+        Self {
+            samples: table(Part::Samples),
+            changes: table(Part::Changes),
+            events: table(Part::Events),
+            hourly: Folder::new(&config.folder, Part::Hourly),
+            config,
+            environment,
+            queue: Mutex::default(),
+            work: Condvar::new(),
+            done: Condvar::new(),
+        }
+    }
+
     pub(crate) const fn table(&self, part: Part) -> Option<&Arc<Table>> {
         match part {
             Part::Samples => Some(&self.samples),
@@ -136,35 +167,30 @@ impl Queue {
 pub struct History {
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
+    /// The stores from a backup. They get no new records.
+    restored: Vec<Self>,
 }
 
 impl History {
     /// Starts the writer thread and returns immediately. Records are queued while the thread
     /// replays the journal.
     pub fn start(config: Config, environment: Arc<dyn Environment>) -> io::Result<Self> {
-        let table = |part| {
-            Arc::new(Table {
-                folder: Folder::new(&config.folder, part),
-                head: RwLock::default(),
-            })
-        };
-        let shared = Arc::new(Shared {
-            samples: table(Part::Samples),
-            changes: table(Part::Changes),
-            events: table(Part::Events),
-            hourly: Folder::new(&config.folder, Part::Hourly),
-            config,
-            environment,
-            queue: Mutex::default(),
-            work: Condvar::new(),
-            done: Condvar::new(),
-        });
+        let mut restored = Vec::new();
+        for number in numbered_entries(&config.folder.join(RESTORED))? {
+            let config = Config {
+                folder: store_root(&config.folder, Some(number)),
+                ..config.clone()
+            };
+            restored.push(Self::start(config, Arc::clone(&environment))?);
+        }
+        let shared = Arc::new(Shared::new(config, environment));
         let running = WriterThread(Arc::clone(&shared));
         let thread = thread::Builder::new().name("history".to_owned());
         let thread = thread.spawn(move || running.run())?;
         Ok(Self {
             shared,
             thread: Mutex::new(Some(thread)),
+            restored,
         })
     }
 
@@ -215,11 +241,16 @@ impl History {
         done.wait_while_for(&mut queue, is_replaying, REPLAY_TIMEOUT);
         let is_running = queue.state == State::Running;
         drop(queue);
-        is_running.then(|| read::execute_query(&self.shared, query))
+        let mut result = is_running.then(|| read::execute_query(&self.shared, query))?;
+        for store in &self.restored {
+            result.merge(store.query(query)?, query);
+        }
+        Some(result)
     }
 
     /// Blocks until all records are durable and all due maintenance is done.
     pub fn settle(&self) {
+        self.restored.iter().for_each(Self::settle);
         let mut queue = self.shared.queue.lock();
         queue.settles_asked += 1;
         let asked = queue.settles_asked;
@@ -237,6 +268,7 @@ impl History {
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the history writer thread panicked");
         }
+        self.restored.iter().for_each(Self::stop);
     }
 }
 

@@ -5,7 +5,7 @@ use std::{fmt, io, os::unix::fs::FileExt as _, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream;
-use http_body_util::{BodyExt as _, Empty, StreamBody, combinators::UnsyncBoxBody};
+use http_body_util::{BodyExt as _, Empty, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{Method, Request, StatusCode, body::Frame, header, http::request::Builder};
 use metrics::counter;
 use rustls::ClientConfig;
@@ -23,7 +23,7 @@ use crate::{MediaError, folder::hour_of, metrics::BUCKET_FAILURES};
 const SIGNATURE_TTL: Duration = Duration::from_mins(15);
 /// Timeout of a request without a body.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum upload rate, used to scale the timeout with the file size.
+/// Minimum transfer rate, used to scale the timeout with the file size.
 const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// Size limit for the body of an error response.
 const ERROR_BODY_BYTES_MAX: usize = 4 << 10;
@@ -86,13 +86,14 @@ impl Bucket {
     }
 }
 
-pub(crate) struct Client {
+/// A client of a bucket. Keys are relative to its prefix.
+pub struct Client {
     bucket: Bucket,
     web: WebClient<Body>,
 }
 
 impl Client {
-    pub(crate) fn new(bucket: Bucket) -> Self {
+    pub fn new(bucket: Bucket) -> Self {
         let web = WebClient::streaming(bucket.tls.clone());
         let web = if bucket.allows_http {
             web.allowing_http()
@@ -102,8 +103,31 @@ impl Client {
         Self { bucket, web }
     }
 
-    fn key(&self, id: FileId) -> String {
-        format!("{}{}/{id}", self.bucket.prefix, hour_of(id.at))
+    fn full_key(&self, key: &str) -> String {
+        format!("{}{key}", self.bucket.prefix)
+    }
+
+    /// Stores an object from memory.
+    pub async fn put_bytes(&self, key: &str, bytes: Bytes) -> Result<(), MediaError> {
+        let body = || {
+            Full::new(bytes.clone())
+                .map_err(|never| match never {})
+                .boxed_unsync()
+        };
+        self.put_body(key, bytes.len() as u64, &body).await
+    }
+
+    /// Reads a whole object into memory.
+    pub async fn get(&self, key: &str, bytes_max: usize) -> Result<Bytes, MediaError> {
+        let (bucket, key) = (&self.bucket, self.full_key(key));
+        let action = bucket.address.get_object(Some(&bucket.credentials), &key);
+        let url = action.sign(SIGNATURE_TTL);
+        let attempt = || (request(Method::GET, url.as_str()), empty_body());
+        let answer = self.call(&attempt, response_bounds(bytes_max)).await?;
+        if answer.is_cut {
+            return Err(store_error(format!("{key} exceeds {bytes_max} bytes")));
+        }
+        Ok(answer.body)
     }
 
     pub(crate) async fn put(
@@ -112,19 +136,30 @@ impl Client {
         file: std::fs::File,
         bytes: u64,
     ) -> Result<(), MediaError> {
-        let (bucket, key) = (&self.bucket, self.key(id));
+        let file = Arc::new(file);
+        self.put_body(&key_of(id), bytes, &|| contents(Arc::clone(&file)))
+            .await
+    }
+
+    async fn put_body(
+        &self,
+        key: &str,
+        bytes: u64,
+        body: &(dyn Fn() -> Body + Sync),
+    ) -> Result<(), MediaError> {
+        let (bucket, key) = (&self.bucket, self.full_key(key));
         let action = bucket.address.put_object(Some(&bucket.credentials), &key);
         let bounds = ResponseLimits {
             bytes: ERROR_BODY_BYTES_MAX,
             time: REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
         };
-        let (url, file) = (action.sign(SIGNATURE_TTL), Arc::new(file));
+        let url = action.sign(SIGNATURE_TTL);
         let attempt = || {
             // S3 requires the content length in advance.
             let request = request(Method::PUT, url.as_str()).header(header::CONTENT_LENGTH, bytes);
-            (request, contents(Arc::clone(&file)))
+            (request, body())
         };
-        self.call(attempt, bounds).await.map(drop)
+        self.call(&attempt, bounds).await.map(drop)
     }
 
     pub(crate) async fn read(
@@ -136,7 +171,7 @@ impl Client {
         if bytes == 0 {
             return Ok(Bytes::new());
         }
-        let (bucket, key) = (&self.bucket, self.key(id));
+        let (bucket, key) = (&self.bucket, self.full_key(&key_of(id)));
         let action = bucket.address.get_object(Some(&bucket.credentials), &key);
         let range = format!("bytes={offset}-{}", offset + bytes as u64 - 1);
         let url = action.sign(SIGNATURE_TTL);
@@ -146,7 +181,7 @@ impl Client {
                 empty_body(),
             )
         };
-        let answer = self.call(attempt, response_bounds(bytes)).await?;
+        let answer = self.call(&attempt, response_bounds(bytes)).await?;
         if answer.is_cut || answer.body.len() != bytes {
             return Err(store_error(
                 "the response does not match the requested byte range".to_owned(),
@@ -155,14 +190,15 @@ impl Client {
         Ok(answer.body)
     }
 
-    pub(crate) async fn delete(&self, id: FileId) -> Result<(), MediaError> {
-        let (bucket, key) = (&self.bucket, self.key(id));
+    /// Idempotent.
+    pub async fn delete(&self, key: &str) -> Result<(), MediaError> {
+        let (bucket, key) = (&self.bucket, self.full_key(key));
         let action = bucket
             .address
             .delete_object(Some(&bucket.credentials), &key);
         let url = action.sign(SIGNATURE_TTL);
         let attempt = || (request(Method::DELETE, url.as_str()), empty_body());
-        match self.call(attempt, response_bounds(0)).await {
+        match self.call(&attempt, response_bounds(0)).await {
             Ok(_) | Err(MediaError::Gone) => Ok(()),
             Err(why) => Err(why),
         }
@@ -171,7 +207,7 @@ impl Client {
     /// Sends a request, and retries after errors such as `InternalError` and `SlowDown`.
     async fn call(
         &self,
-        attempt: impl Fn() -> (Builder, Body),
+        attempt: &(dyn Fn() -> (Builder, Body) + Sync),
         bounds: ResponseLimits,
     ) -> Result<WebResponse, MediaError> {
         let (began, mut pauses) = (Instant::now(), RETRY_PAUSES.into_iter());
@@ -200,6 +236,10 @@ impl Client {
             answer.status.as_u16()
         )))
     }
+}
+
+pub(crate) fn key_of(id: FileId) -> String {
+    format!("{}/{id}", hour_of(id.at))
 }
 
 /// The `Code` of an S3 error. The rest of the body may repeat the signed request.
@@ -244,7 +284,7 @@ fn empty_body() -> Body {
 fn response_bounds(bytes: usize) -> ResponseLimits {
     ResponseLimits {
         bytes: bytes.max(ERROR_BODY_BYTES_MAX),
-        time: REQUEST_TIMEOUT,
+        time: REQUEST_TIMEOUT + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN),
     }
 }
 

@@ -3,6 +3,7 @@
 //! blocking.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, DirEntry, File},
     io,
     os::unix::fs::FileExt,
@@ -41,7 +42,7 @@ impl Folder {
         self.0.join(format!("files/{hour}"))
     }
 
-    fn file(&self, id: FileId) -> PathBuf {
+    pub(crate) fn file(&self, id: FileId) -> PathBuf {
         self.hour(hour_of(id.at)).join(id.to_string())
     }
 
@@ -123,6 +124,29 @@ impl Folder {
         let all = entries(&self.0.join("files"))?.into_iter();
         let hours = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         Ok(hours.collect())
+    }
+
+    /// Lists the files that follow `after`, with their sizes.
+    pub(crate) fn list(
+        &self,
+        after: Option<FileId>,
+        limit: usize,
+    ) -> io::Result<Vec<(FileId, u64)>> {
+        let (mut hours, mut files) = (self.hours()?, Vec::new());
+        hours.retain(|hour| Some(*hour) >= after.map(|id| hour_of(id.at)));
+        hours.sort_unstable();
+        for hour in hours {
+            let entries = entries(&self.hour(hour))?.into_iter();
+            let ids = entries.filter_map(|entry| FileId::parse(entry.file_name().to_str()?));
+            for id in ids.filter(|id| Some(*id) > after).collect::<BTreeSet<_>>() {
+                let file = ignore_not_found(fs::metadata(self.file(id)).map(Some))?;
+                files.extend(file.map(|file| (id, file.len())));
+                if files.len() >= limit {
+                    return Ok(files);
+                }
+            }
+        }
+        Ok(files)
     }
 
     /// Returns the quota usage of an hour's files that are older than `before`.

@@ -22,7 +22,7 @@ use umbel_core::{
 
 use crate::{
     Bucket, MediaError, Upload,
-    bucket::Client,
+    bucket::{Client, key_of},
     folder::{Folder, hour_of},
     metrics::{BYTES, FULL},
 };
@@ -49,6 +49,13 @@ pub struct Config {
     pub free_bytes_min: u64,
     /// If set, new files are stored in this bucket.
     pub bucket: Option<Bucket>,
+}
+
+impl Config {
+    /// Returns the path of a file on the local disk.
+    pub fn path_of(&self, id: FileId) -> PathBuf {
+        Folder(self.folder.clone()).file(id)
+    }
 }
 
 /// Clock and disk information that the node provides.
@@ -199,6 +206,16 @@ impl Media {
             .await
     }
 
+    /// Lists the next local files with their sizes, oldest first. The list is empty at the end.
+    pub async fn list(
+        &self,
+        after: Option<FileId>,
+        limit: usize,
+    ) -> Result<Vec<(FileId, u64)>, MediaError> {
+        self.blocking(move |inner| Ok(inner.folder.list(after, limit)?))
+            .await
+    }
+
     /// Reads at most [`CHUNK_BYTES_MAX`] bytes of a file on this node or in the bucket.
     pub async fn read(
         &self,
@@ -222,7 +239,7 @@ impl Media {
     /// Deletes a file from this node or the bucket. Idempotent.
     pub async fn delete(&self, file: MediaFile) -> Result<(), MediaError> {
         if file.place == MediaLocation::Bucket {
-            return self.0.client()?.delete(file.id).await;
+            return self.0.client()?.delete(&key_of(file.id)).await;
         }
         let delete = move |inner: &Inner| {
             inner.release(inner.folder.delete(file.id)?);

@@ -10,7 +10,7 @@ use anyhow::{Result, bail, ensure};
 use umbel_core::ids::ShardId;
 use umbel_services::backup::{
     WrappedKey,
-    format::{Frame, Manifest, Reader},
+    format::{Checksum, End, FileHeader, Frame, Manifest, Reader, ShardEnd},
 };
 
 type Frames = Reader<BufReader<File>>;
@@ -22,6 +22,11 @@ pub(super) struct Archive {
     pub(super) key: Option<WrappedKey>,
     /// The shards read so far, without the catalog.
     shards: u16,
+    /// The frame that was read ahead, once the shards have ended.
+    next: Option<Frame>,
+    history_files: u64,
+    media_files: u64,
+    damaged: Vec<String>,
 }
 
 impl Archive {
@@ -35,10 +40,14 @@ impl Archive {
             manifest,
             key: None,
             shards: 0,
+            next: None,
+            history_files: 0,
+            media_files: 0,
+            damaged: Vec::new(),
         })
     }
 
-    /// Calls `read` with the next shard's snapshot. Returns `None` at the end of a complete backup.
+    /// Calls `read` with the next shard's snapshot. Returns `None` after the last shard.
     ///
     /// If the shard's owner changed during the backup, `read` is called again and its first result is discarded.
     pub(super) fn next_shard<T>(
@@ -64,31 +73,85 @@ impl Archive {
                     }
                 },
                 Frame::Key(key) if self.shards == 0 => self.key = Some(key),
-                Frame::End(end) => {
+                frame @ (Frame::File(_) | Frame::End(_)) => {
                     let found = self.shards;
-                    ensure!(
-                        end.shards == found && found == expected,
-                        "it has {found} of {expected} shards"
-                    );
-                    ensure!(self.frames.is_at_end()?, "bytes follow the end");
+                    ensure!(found == expected, "it has {found} of {expected} shards");
+                    self.next = Some(frame);
                     return Ok(None);
                 },
                 Frame::Manifest(_)
                 | Frame::Key(_)
                 | Frame::Part(_)
                 | Frame::ShardEnd(_)
+                | Frame::FileEnd(_)
                 | Frame::Abandoned => bail!("a frame is out of place"),
             }
         }
     }
+
+    /// Calls `read` with each file after the last shard, and checks the end of the backup. `finish`
+    /// gets each result of `read`, with `false` if that file was deleted while it was backed up.
+    pub(super) fn read_files<T>(
+        &mut self,
+        mut read: impl FnMut(&FileHeader, &mut dyn Read) -> Result<T>,
+        mut finish: impl FnMut(T, bool) -> Result<()>,
+    ) -> Result<()> {
+        while let Some(Frame::File(header)) = &self.next {
+            let mut contents = Snapshot::new(&mut self.frames);
+            let outcome = read(header, &mut contents);
+            let is_complete = contents.finish()?;
+            finish(outcome?, is_complete)?;
+            match header {
+                FileHeader::History { .. } => self.history_files += u64::from(is_complete),
+                FileHeader::Media(_) => self.media_files += u64::from(is_complete),
+                FileHeader::Damaged { origin, path } => {
+                    self.damaged.push(format!("{path} of node {origin}"))
+                },
+            }
+            self.next = Some(self.frames.next()?);
+        }
+        let end = Frame::End(End {
+            shards: self.shards,
+        });
+        ensure!(self.next == Some(end), "a frame is out of place");
+        ensure!(self.frames.is_at_end()?, "bytes follow the end");
+        Ok(())
+    }
+
+    /// Checks the rest of the backup after the last shard.
+    pub(super) fn check_files(&mut self) -> Result<()> {
+        self.read_files(|_, _| Ok(()), |(), _| Ok(()))
+    }
+
+    /// Describes the files that were read, as further lines of a summary.
+    pub(super) fn describe_files(&self) -> String {
+        let Self {
+            manifest,
+            history_files,
+            media_files,
+            damaged,
+            ..
+        } = self;
+        let history = manifest
+            .extras
+            .history
+            .then(|| format!("\nHistory files: {history_files}"));
+        let media = manifest
+            .extras
+            .media
+            .then(|| format!("\nMedia files: {media_files}"));
+        let damaged = damaged
+            .iter()
+            .map(|file| format!("\nNOT INCLUDED: the damaged history file {file}"));
+        history.into_iter().chain(media).chain(damaged).collect()
+    }
 }
 
-/// The parts of one shard as a stream. The stream also ends at an error, which [`Self::finish`] returns.
+/// The parts of one shard or file as a stream. The stream also ends at an error, which [`Self::finish`] returns.
 struct Snapshot<'a> {
     frames: &'a mut Frames,
     part: Cursor<Vec<u8>>,
-    bytes: u64,
-    crc: crc32fast::Hasher,
+    checksum: Checksum,
     /// Set at the end: `true` if the snapshot is complete, `false` if it was abandoned.
     end: Option<Result<bool>>,
 }
@@ -98,8 +161,7 @@ impl<'a> Snapshot<'a> {
         Self {
             frames,
             part: Cursor::default(),
-            bytes: 0,
-            crc: crc32fast::Hasher::new(),
+            checksum: Checksum::default(),
             end: None,
         }
     }
@@ -108,21 +170,25 @@ impl<'a> Snapshot<'a> {
     fn advance(&mut self) -> Result<Option<bool>> {
         match self.frames.next()? {
             Frame::Part(part) => {
-                self.crc.update(&part);
-                self.bytes += part.len() as u64;
+                self.checksum.update(&part);
                 self.part = Cursor::new(part);
                 Ok(None)
             },
             Frame::Abandoned => Ok(Some(false)),
-            Frame::ShardEnd(end) => {
+            Frame::ShardEnd(ShardEnd { bytes, crc32, .. })
+            | Frame::FileEnd(Checksum { bytes, crc32 }) => {
                 ensure!(
-                    self.bytes == end.bytes && self.crc.clone().finalize() == end.crc32,
-                    "the checksum of a shard does not match"
+                    self.checksum == Checksum { bytes, crc32 },
+                    "the checksum of a shard or file does not match"
                 );
                 Ok(Some(true))
             },
-            Frame::Manifest(_) | Frame::Key(_) | Frame::Shard(_) | Frame::End(_) => {
-                bail!("a shard is truncated")
+            Frame::Manifest(_)
+            | Frame::Key(_)
+            | Frame::Shard(_)
+            | Frame::File(_)
+            | Frame::End(_) => {
+                bail!("a shard or file is truncated")
             },
         }
     }

@@ -1,7 +1,7 @@
 //! Backup and restore of a whole cluster.
 //!
-//! A backup is one file: a manifest, a snapshot of each shard at one log index, and an end marker.
-//! It is taken while the cluster is running and is *consistent per shard*: two shards may be
+//! A backup is one file: a manifest, a snapshot of each shard at one log index, optionally history
+//! and media files, and an end marker. It is taken while the cluster is running and is *consistent per shard*: two shards may be
 //! captured at different times.
 //!
 //! A restore creates a *new* single-node cluster with its own ID, CA and node IDs, so returning
@@ -14,6 +14,7 @@
 
 mod archive;
 mod command;
+mod files;
 mod restore;
 mod save;
 mod unfinished;

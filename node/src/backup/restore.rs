@@ -2,6 +2,7 @@
 //! other write.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, BufReader, Read, Seek, SeekFrom},
     path::Path,
@@ -10,16 +11,21 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use tokio::sync::mpsc;
-use umbel_actors::ports::Clock as _;
+use umbel_actors::{ports::Clock as _, relocate_media};
 use umbel_cluster::meta::restore_encryption_key;
-use umbel_core::{cluster::Release, ids::ShardId, time::Timestamp};
+use umbel_core::{
+    cluster::Release,
+    events::FileId,
+    ids::{NodeId, ShardId},
+    time::Timestamp,
+};
 use umbel_services::backup::read_passphrase;
 use umbel_storage::{Ledger, Write, snapshot};
 
 use super::{
     archive::Archive,
     command::{RowBatch, commit},
-    unfinished, versions,
+    files, unfinished, versions,
 };
 use crate::{cli::RestoreArgs, clock::SystemClock, compose::OfflineStore, config::Config, datadir};
 
@@ -35,6 +41,8 @@ struct RestoreSummary {
     has_keys: bool,
     /// The actions that can repeat.
     unfinished: Vec<String>,
+    /// Lines about history and media files.
+    files: String,
 }
 
 /// Restores the cluster and returns a summary for the user.
@@ -60,7 +68,7 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
     datadir::begin_restore(folder).with_context(|| folder.display().to_string())?;
     let restored = async {
         let store = OfflineStore::bootstrap(config).await?;
-        let restored = fill(&store, &mut archive, folder, args, passphrase.as_deref()).await;
+        let restored = fill(&store, &mut archive, config, args, passphrase.as_deref()).await;
         store.close().await;
         restored
     };
@@ -93,10 +101,11 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
     };
     let created_at = Timestamp::from_millis(archive.manifest.created_at);
     Ok(format!(
-        "{} rows of {shards} shards are in {}. {versions}.{keys}\n\n{}\n\n\
+        "{} rows of {shards} shards are in {}. {versions}.{keys}{}\n\n{}\n\n\
          Start the node, then add other nodes with `umbel ctl token create`",
         restored.rows,
         folder.display(),
+        restored.files,
         warnings(created_at, &restored.unfinished, args.hold),
     ))
 }
@@ -131,25 +140,30 @@ fn warnings(created_at: Timestamp, unfinished: &[String], is_held: bool) -> Stri
 async fn fill(
     store: &OfflineStore,
     archive: &mut Archive,
-    folder: &Path,
+    config: &Config,
     args: &RestoreArgs,
     passphrase: Option<&str>,
 ) -> Result<RestoreSummary> {
     let ledger = store.ledger();
     let mut restored = RestoreSummary::default();
     let spool = |shard, snapshot: &mut dyn Read| {
-        let mut file = tempfile_in(folder)?;
+        let mut file = tempfile_in(&config.node.data_dir)?;
         io::copy(snapshot, &mut file)?;
         file.rewind()?;
         Ok((shard, file))
     };
+    let media_node = archive.manifest.extras.media.then(|| store.node());
+    let mut referenced = BTreeSet::new();
     while let Some((shard, file)) = archive.next_shard(spool)? {
-        restored.rows += load(file, shard, &ledger, args.hold).await?;
+        let (rows, media) = load(file, shard, &ledger, args.hold, media_node).await?;
+        restored.rows += rows;
+        referenced.extend(media);
     }
     if let (Some(wrapped), Some(passphrase)) = (&archive.key, passphrase) {
         restore_encryption_key(ledger.as_ref(), &wrapped.decrypt(passphrase)?).await?;
         restored.has_keys = true;
     }
+    restored.files = files::restore(archive, config, &referenced).await?;
     let created_at = Timestamp::from_millis(archive.manifest.created_at);
     let now = SystemClock::start().wall();
     // Release 0.1 reused versions after a restore. Its backups keep that behavior unless
@@ -180,21 +194,27 @@ fn tempfile_in(folder: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Checks a whole snapshot, then proposes its rows.
+/// Checks a whole snapshot, then proposes its rows. Returns their number, and the media files that
+/// its events now expect on `media_node`.
 async fn load(
     mut spool: File,
     shard: ShardId,
     ledger: &Arc<dyn Ledger>,
     is_held: bool,
-) -> Result<u64> {
+    media_node: Option<NodeId>,
+) -> Result<(u64, BTreeSet<FileId>)> {
     let (sender, receiver) = mpsc::channel(BATCH_QUEUE_CAPACITY);
     let reading = tokio::task::spawn_blocking(move || {
+        let mut media = BTreeSet::new();
         let mut read = |each: &mut dyn FnMut(Write)| {
             let mut input: BufReader<&mut File> = BufReader::new(&mut spool);
             let input: &mut dyn Read = &mut input;
             let read = snapshot::read_rows(input, shard, |table, key, value| {
                 if !(is_held && unfinished::is_queued_action(table, key, value)) {
-                    each(Write::put(table, key, value.to_vec()));
+                    each(match media_node {
+                        Some(node) => relocate_media((table, key, value), node, &mut media),
+                        None => Write::put(table, key, value.to_vec()),
+                    });
                 }
                 Ok(())
             });
@@ -211,7 +231,7 @@ async fn load(
             }
         })??;
         drop(sender.blocking_send(command.writes));
-        Ok::<u64, anyhow::Error>(rows)
+        anyhow::Ok((rows, media))
     });
     propose(receiver, shard, ledger).await?;
     reading.await.context("reading a snapshot")?

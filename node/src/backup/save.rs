@@ -22,8 +22,8 @@ pub(super) async fn save(args: &BackupArgs, out: &Path) -> Result<String> {
     ensure!(!out.exists(), "{} exists already", out.display());
     let draft = out.with_extension("draft");
     let written = download(args, &draft).await;
-    let checked = match (written, check(&draft)) {
-        (Ok(bytes), checked) => checked.map(|shards| (bytes, shards)),
+    let checked = match (written, check(&draft, args)) {
+        (Ok(bytes), checked) => checked.map(|archive| (bytes, archive)),
         // The cluster's abort reason is more useful than the connection error.
         (Err(_), Err(told)) if matches!(told.downcast_ref(), Some(FormatError::Aborted(_))) => {
             Err(told)
@@ -31,9 +31,13 @@ pub(super) async fn save(args: &BackupArgs, out: &Path) -> Result<String> {
         (Err(error), _) => Err(error),
     };
     match checked {
-        Ok((bytes, shards)) => {
+        Ok((bytes, archive)) => {
+            let (shards, files) = (archive.manifest.shards, archive.describe_files());
             fs::rename(&draft, out).with_context(|| out.display().to_string())?;
-            Ok(format!("{}: {shards} shards, {bytes} bytes", out.display()))
+            Ok(format!(
+                "{}: {shards} shards, {bytes} bytes{files}",
+                out.display()
+            ))
         },
         Err(error) => {
             // Remove the partial file, which is useless and could interfere with the next backup.
@@ -50,7 +54,10 @@ async fn download(args: &BackupArgs, draft: &Path) -> Result<u64> {
     let wish = passphrase.transpose()?;
     let wish = wish.map(|passphrase| json!({ "passphrase": passphrase }).to_string());
     let path = ["api", "v1", "cluster", "backup"];
-    let mut body = client.stream(&path, wish).await?;
+    let flags = [("history", args.history), ("media", args.media)];
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
+    let query: Vec<_> = flags.map(|(name, _)| (name, "true".to_owned())).collect();
+    let mut body = client.stream(&path, &query, wish).await?;
     // The file holds all device data, so only its owner may read it.
     let file = OpenOptions::new()
         .write(true)
@@ -74,9 +81,16 @@ async fn download(args: &BackupArgs, draft: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// Checks the structure and checksums of the file, and returns its number of shards.
-fn check(draft: &Path) -> Result<u16> {
+/// Checks the structure and checksums of the file.
+fn check(draft: &Path, args: &BackupArgs) -> Result<Archive> {
     let mut archive = Archive::open(draft).with_context(|| draft.display().to_string())?;
     while archive.next_shard(|_, _| Ok(()))?.is_some() {}
-    Ok(archive.manifest.shards)
+    archive.check_files()?;
+    let extras = archive.manifest.extras;
+    ensure!(
+        (extras.history, extras.media) == (args.history, args.media),
+        "the node runs release {}, which cannot back up history or media: upgrade it",
+        archive.manifest.release
+    );
+    Ok(archive)
 }

@@ -30,6 +30,7 @@ fn summarize(file: &Path, passphrase: Option<&str>) -> Result<String> {
     })? {
         total += rows;
     }
+    archive.check_files()?;
     let key = match (&archive.key, passphrase) {
         (Some(key), Some(passphrase)) => {
             key.decrypt(passphrase)?;
@@ -45,9 +46,10 @@ fn summarize(file: &Path, passphrase: Option<&str>) -> Result<String> {
     };
     let manifest = &archive.manifest;
     Ok(format!(
-        "valid, {total} rows in {} shards, made by release {} at {}. {key}.",
+        "valid, {total} rows in {} shards, made by release {} at {}. {key}.{}",
         manifest.shards,
         manifest.release,
-        Timestamp::from_millis(manifest.created_at).rfc3339()
+        Timestamp::from_millis(manifest.created_at).rfc3339(),
+        archive.describe_files()
     ))
 }

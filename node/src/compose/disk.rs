@@ -232,7 +232,7 @@ fn shards_config(config: &Config, me: &LocalIdentity, boot: Boot) -> ClusterConf
 }
 
 /// Storage without a fleet or networking, for offline commands.
-pub(crate) struct OfflineStore(Disk);
+pub(crate) struct OfflineStore(Disk, NodeId);
 
 impl OfflineStore {
     /// Initializes a new cluster in an empty directory, with this node as its first member.
@@ -244,7 +244,7 @@ impl OfflineStore {
         let me = membership::identity(config).map_err(StartError::Member)?;
         let me = LocalIdentity::new(config, me.as_ref());
         let stores = Stores::open(config, me.shards, DiskFullPolicy::Fail).await?;
-        Disk::start(config, me, stores, None).await.map(Self)
+        Ok(Self(Disk::start(config, me, stores, None).await?, me.node))
     }
 
     /// Opens the data of a node whose cluster is lost. The node becomes the only voter of every
@@ -265,7 +265,11 @@ impl OfflineStore {
         datadir::begin_recovery(folder).map_err(datadir::at(folder))?;
         let claimed = force_sole_voter(&log, stores.state.as_ref(), me.node, me.shards).await?;
         let disk = Disk::start(config, me, stores, None).await?;
-        Ok((Self(disk), claimed))
+        Ok((Self(disk, me.node), claimed))
+    }
+
+    pub(crate) const fn node(&self) -> NodeId {
+        self.1
     }
 
     pub(crate) fn ledger(&self) -> Arc<dyn Ledger> {

@@ -255,6 +255,7 @@ fn start_tasks(
     ));
     tasks.extend(rollouts::start(&cluster.catalog, &engine.router, clock));
     tasks.extend(services.cluster.start_handover_tasks());
+    tasks.extend(services.cluster.start_history_archive());
     tasks.push(services.alerts.start(endpoints.api, endpoints.http));
     tasks
 }

@@ -101,7 +101,7 @@ pub(super) fn sinks(config: &Config) -> SinkSettings {
         history_bytes: config
             .history
             .as_ref()
-            .map_or(0, |history| history.free_bytes_min),
+            .map_or(0, |history| history.store.free_bytes_min),
     }
 }
 

@@ -133,7 +133,7 @@ fn path_prefix(said: &str) -> Result<String, ConfigError> {
     })
 }
 
-fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
+pub(super) fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
     if media.s3_bucket.is_none() && media.s3_endpoint.is_none() {
         return Ok(None);
     }

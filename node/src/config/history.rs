@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use umbel_services::history::HistorySettings;
 
 use super::{
     ConfigError,
@@ -36,11 +37,14 @@ section!(
         max_size: Size = Size(64 << 30),
         /// Maximum memory for samples that are not yet compressed. Timelines can use an additional 50%.
         memory: Size = Size(256 * MIB),
+        /// Whether the node copies the files of past days to the S3 store in `[media]`. Queries read these copies if the node is
+        /// down or has lost its disk. Use the same value on all nodes.
+        archive: bool = false,
     }
 );
 
 /// `None` if this node keeps no history.
-pub(super) fn resolve(raw: &Raw) -> Result<Option<umbel_history::Config>, ConfigError> {
+pub(super) fn resolve(raw: &Raw) -> Result<Option<HistorySettings>, ConfigError> {
     let history = &raw.history;
     for (key, keep) in [
         ("history.keep_raw", history.keep_raw),
@@ -61,7 +65,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<umbel_history::Config>, Config
         }
     }
     let reserve = raw.storage.reserve.0;
-    let config = umbel_history::Config {
+    let store = umbel_history::Config {
         folder: raw.node.data_dir.join("history"),
         keep_raw: history.keep_raw.0,
         keep_hourly: history.keep_hourly.0,
@@ -70,6 +74,11 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<umbel_history::Config>, Config
         free_bytes_min: reserve.saturating_add(reserve.max(HEADROOM)),
         memory_bytes_max: usize::try_from(history.memory.0).unwrap_or(usize::MAX),
     };
+    let archive = history.archive.then(|| {
+        let detail = "needs an S3 store: set `media.s3_endpoint` and `media.s3_bucket`";
+        super::events::bucket(&raw.media)?.ok_or_else(|| invalid_value("history.archive", detail))
+    });
+    let archive = archive.transpose()?;
     let owns_devices = raw.cluster.roles.contains(&NodeRole::Shards);
-    Ok((history.enabled && owns_devices).then_some(config))
+    Ok((history.enabled && owns_devices).then_some(HistorySettings { store, archive }))
 }

@@ -36,7 +36,7 @@ pub struct Config {
     pub quotas: super::ResolvedQuotas,
     pub storage: Storage,
     /// `None` if this node stores no history.
-    pub history: Option<umbel_history::Config>,
+    pub history: Option<umbel_services::history::HistorySettings>,
     /// Storage of device events and media.
     pub events: Box<super::DeviceEvents>,
     /// Certificates, if any listener needs them.

@@ -235,9 +235,11 @@ impl Client {
     pub async fn stream(
         &self,
         path: &[&str],
+        query: &[(&'static str, String)],
         body: Option<String>,
     ) -> Result<Incoming, CommandError> {
         let mut ask = self.prepare_get(path);
+        ask.uri = self.uri(path, query);
         if let Some(body) = body {
             ask.method = Method::POST;
             ask.content_type = Some("application/json");

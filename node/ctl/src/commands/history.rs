@@ -341,7 +341,10 @@ fn incomplete_nodes_note(body: &Value) -> String {
     let kinds = [
         ("missing_nodes", "did not answer"),
         ("damaged_nodes", "have damaged files, which their logs name"),
-        ("lost_nodes", "were removed, and their history is lost"),
+        (
+            "lost_nodes",
+            "were removed, and their history is lost unless it was archived",
+        ),
     ];
     let notes = kinds.into_iter().filter_map(|(name, why)| {
         let nodes: BTreeSet<_> = items(body, name).filter_map(Value::as_u64).collect();

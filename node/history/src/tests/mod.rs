@@ -1,6 +1,7 @@
 //! Tests of the store with real files and the real writer thread. The clock and the free disk space
 //! are mocked.
 
+mod copies;
 mod faults;
 mod inherited;
 mod presence;

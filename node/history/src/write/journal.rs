@@ -8,9 +8,8 @@ use std::{
     path::PathBuf,
 };
 
-use crate::files::{self, Folder};
+use crate::files::{self, Folder, JOURNAL_SUFFIX};
 
-const FILE_SUFFIX: &str = ".journal";
 /// Frame marker, followed by length and checksum. The last byte is the format version. Replay
 /// searches for the marker to resume after corruption.
 const MAGIC: [u8; 4] = *b"\xf5UH\x01";
@@ -31,7 +30,8 @@ impl Journal {
     /// Opens the journal. `flushed` is the highest file number that chunks refer to.
     pub(super) fn open(folder: &Folder, flushed: u64) -> io::Result<Self> {
         let names = folder.names()?.into_iter();
-        let numbers = names.filter_map(|name| name.strip_suffix(FILE_SUFFIX)?.parse::<u64>().ok());
+        let numbers =
+            names.filter_map(|name| name.strip_suffix(JOURNAL_SUFFIX)?.parse::<u64>().ok());
         let mut numbers: Vec<_> = numbers.collect();
         numbers.sort_unstable();
         Ok(Self {
@@ -155,5 +155,5 @@ fn parse_frame(bytes: &[u8]) -> Frame<'_> {
 }
 
 fn path(folder: &Folder, number: u64) -> PathBuf {
-    folder.path.join(format!("{number}{FILE_SUFFIX}"))
+    folder.path.join(format!("{number}{JOURNAL_SUFFIX}"))
 }

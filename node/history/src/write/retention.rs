@@ -3,12 +3,12 @@
 
 use std::{cmp::Reverse, io, time::Duration};
 
-use metrics::{counter, gauge};
+use metrics::counter;
 
 use crate::{
     files::{self, Folder, Part, Period},
     key::DAY,
-    metrics::{BYTES, EVICTED},
+    metrics::EVICTED,
     store::{Config, Environment},
 };
 
@@ -32,7 +32,7 @@ impl SpaceState {
 }
 
 /// Returns the first day within the retention period.
-pub(super) fn first_day(keep: Duration, now: u64) -> u64 {
+pub(crate) fn first_day(keep: Duration, now: u64) -> u64 {
     let keep = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
     now.saturating_sub(keep) / DAY
 }
@@ -62,11 +62,7 @@ pub(super) fn reclaim_space(
     needed: impl Fn(Part, &Period) -> bool,
 ) -> io::Result<SpaceState> {
     loop {
-        let mut sizes = folders.map(|folder| (folder.bytes(), folder));
-        for (bytes, folder) in sizes {
-            #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
-            gauge!(BYTES, "part" => folder.part.name()).set(bytes as f64);
-        }
+        let mut sizes = folders.map(|folder| (folder.measure(), folder));
         let total: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
         let free = environment.free_bytes();
         let room = if free < config.free_bytes_min {

@@ -158,11 +158,7 @@ impl Writer {
         let needed = |part: Part, period: &Period| part == Part::Samples && waits(period);
         let folders = Part::ALL.map(|part| shared.folder(part));
         for folder in folders {
-            let keep = match folder.part {
-                Part::Samples => config.keep_raw,
-                Part::Hourly => config.keep_hourly,
-                Part::Changes | Part::Events => config.keep_events,
-            };
+            let keep = config.retention(folder.part);
             retention::expire(folder, keep, now, |period| needed(folder.part, period))?;
         }
         let room =

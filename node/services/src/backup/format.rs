@@ -6,6 +6,7 @@ use std::io::{self, Read};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
+use umbel_core::events::FileId;
 
 use super::passphrase::WrappedKey;
 
@@ -14,6 +15,8 @@ const MAGIC: &[u8; 4] = b"UMBB";
 const FORMAT: u8 = 2;
 /// Format 3 adds the wrapped sealing key after the manifest.
 const FORMAT_WITH_KEY: u8 = 3;
+/// Format 4 adds history and media files after the catalog.
+const FORMAT_WITH_FILES: u8 = 4;
 /// Larger than any frame that is written. A greater length indicates corruption.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 /// Kind, length, checksum.
@@ -31,6 +34,57 @@ pub struct Manifest {
     pub created_at: u64,
     /// The release that wrote the backup.
     pub release: String,
+    #[serde(default, skip_serializing_if = "Extras::is_empty")]
+    pub extras: Extras,
+    /// The S3 archives that may exist for histories that are not in this backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub history_archives: Vec<String>,
+}
+
+/// The data that a backup contains besides the replicated data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extras {
+    pub history: bool,
+    pub media: bool,
+}
+
+impl Extras {
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Starts a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FileHeader {
+    /// A file of the history that the node `origin` recorded.
+    History {
+        origin: u64,
+        path: String,
+    },
+    /// A history file that its node could not read. It has no parts.
+    Damaged {
+        origin: u64,
+        path: String,
+    },
+    Media(FileId),
+}
+
+/// The total size and the checksum of a sequence of parts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checksum {
+    pub bytes: u64,
+    pub crc32: u32,
+}
+
+impl Checksum {
+    pub fn update(&mut self, part: &[u8]) {
+        let mut crc = crc32fast::Hasher::new_with_initial(self.crc32);
+        crc.update(part);
+        self.crc32 = crc.finalize();
+        self.bytes += part.len() as u64;
+    }
 }
 
 /// Starts a shard's snapshot.
@@ -68,7 +122,9 @@ pub enum Frame {
     Shard(ShardHeader),
     Part(Vec<u8>),
     ShardEnd(ShardEnd),
-    /// Discards the parts since the shard's header. The owner changed, and the shard starts over.
+    File(FileHeader),
+    FileEnd(Checksum),
+    /// Discards the parts since the last header: the shard starts over on a new owner, or the file was deleted.
     Abandoned,
     End(End),
 }
@@ -91,9 +147,13 @@ pub enum FormatError {
 }
 
 /// Returns the magic and the format byte.
-pub fn encode_file_header(has_key: bool) -> Vec<u8> {
+pub fn encode_file_header(has_key: bool, has_files: bool) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    bytes.push(if has_key { FORMAT_WITH_KEY } else { FORMAT });
+    bytes.push(match (has_files, has_key) {
+        (true, _) => FORMAT_WITH_FILES,
+        (false, true) => FORMAT_WITH_KEY,
+        (false, false) => FORMAT,
+    });
     bytes
 }
 
@@ -107,6 +167,8 @@ impl Frame {
             Self::Abandoned => (5, Vec::new()),
             Self::End(end) => (6, json(end)),
             Self::Key(key) => (8, json(key)),
+            Self::File(header) => (9, json(header)),
+            Self::FileEnd(checksum) => (10, json(checksum)),
         };
         encode_frame(kind, &body)
     }
@@ -146,7 +208,7 @@ impl<R: Read> Reader<R> {
             .read_exact(&mut start)
             .map_err(|error| map_eof(error, FormatError::Magic))?;
         match start {
-            [magic @ .., 1..=FORMAT_WITH_KEY] if magic == *MAGIC => Ok(Self {
+            [magic @ .., 1..=FORMAT_WITH_FILES] if magic == *MAGIC => Ok(Self {
                 input,
                 at: start.len() as u64,
             }),
@@ -188,6 +250,8 @@ impl<R: Read> Reader<R> {
                 ));
             },
             8 => Frame::Key(read(at, &body)?),
+            9 => Frame::File(read(at, &body)?),
+            10 => Frame::FileEnd(read(at, &body)?),
             other => return Err(damaged(format!("unknown kind {other}"))),
         })
     }
@@ -232,6 +296,8 @@ mod tests {
                 shards: 1,
                 created_at: 1_795_194_873_042,
                 release: "0.1.0".to_owned(),
+                extras: Extras::default(),
+                history_archives: Vec::new(),
             }),
             Frame::Shard(ShardHeader {
                 shard: 0,
@@ -250,7 +316,7 @@ mod tests {
     }
 
     fn file() -> Vec<u8> {
-        let mut bytes = encode_file_header(false);
+        let mut bytes = encode_file_header(false, false);
         bytes.extend(sample().iter().flat_map(Frame::encode));
         bytes
     }
@@ -275,7 +341,7 @@ mod tests {
 
     #[test]
     fn an_aborted_backup_reports_the_reason() {
-        let mut bytes = encode_file_header(false);
+        let mut bytes = encode_file_header(false, false);
         bytes.extend(encode_abort_frame("shard 3: nobody owns it"));
         let why = frames(&bytes).unwrap_err().to_string();
         assert_eq!(why, "no backup was made: shard 3: nobody owns it");
@@ -301,7 +367,7 @@ mod tests {
             key: "b".to_owned(),
         };
         let end = Frame::End(End { shards: 0 });
-        let mut bytes = encode_file_header(true);
+        let mut bytes = encode_file_header(true, false);
         bytes.extend(Frame::Key(key.clone()).encode());
         bytes.extend(end.encode());
         assert!(bytes.starts_with(b"UMBB\x03\x08"));
@@ -309,12 +375,30 @@ mod tests {
     }
 
     #[test]
+    fn the_frames_of_format_4_are_fixed() {
+        assert_eq!(encode_file_header(true, true), b"UMBB\x04");
+        for (kind, body) in [
+            (9, r#"{"history":{"origin":2,"path":"a"}}"#),
+            (9, r#"{"damaged":{"origin":2,"path":"a"}}"#),
+            (9, r#"{"media":{"at":1,"nonce":2}}"#),
+            (10, r#"{"bytes":1,"crc32":2}"#),
+        ] {
+            let frame = encode_frame(kind, body.as_bytes());
+            let file = [b"UMBB\x04", &frame[..]].concat();
+            assert_eq!(
+                Reader::open(&file[..]).unwrap().next().unwrap().encode(),
+                frame
+            );
+        }
+    }
+
+    #[test]
     fn a_file_of_format_1_is_read() {
         let mut bytes = file();
         bytes[4] = 1;
         assert_eq!(frames(&bytes).unwrap(), sample());
-        bytes[4] = FORMAT_WITH_KEY + 1;
-        assert!(matches!(frames(&bytes), Err(FormatError::Format(4))));
+        bytes[4] = FORMAT_WITH_FILES + 1;
+        assert!(matches!(frames(&bytes), Err(FormatError::Format(5))));
     }
 
     #[test]

@@ -4,10 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use umbel_core::{ids::ShardId, time::Timestamp};
+use umbel_core::{
+    ids::{NodeId, ShardId},
+    time::Timestamp,
+};
 
 use super::{
-    format::{End, Frame, Manifest, ShardEnd, ShardHeader, encode_abort_frame, encode_file_header},
+    format::{
+        Checksum, End, Extras, Frame, Manifest, ShardEnd, ShardHeader, encode_abort_frame,
+        encode_file_header,
+    },
     passphrase::WrappedKey,
 };
 use crate::cluster::{
@@ -27,12 +33,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const ABORT_FLUSH_DELAY: Duration = Duration::from_millis(200);
 
 /// Streams a backup. An error ends the stream without the end frame.
-pub fn stream(cluster: ClusterService, key: Option<WrappedKey>, now: Timestamp) -> BackupStream {
+pub fn stream(
+    cluster: ClusterService,
+    key: Option<WrappedKey>,
+    extras: Extras,
+    now: Timestamp,
+) -> BackupStream {
     let (sender, receiver) = mpsc::channel(FRAME_QUEUE_CAPACITY);
     // Detached: the task stops when the receiver is dropped.
     drop(tokio::spawn(async move {
         let writer = Writer { cluster, sender };
-        match writer.run(key, now).await {
+        match writer.run(key, extras, now).await {
             Ok(()) => tracing::info!("backup complete"),
             Err(BackupWriteError::ClientDisconnected) => {
                 tracing::warn!("backup aborted: the client disconnected");
@@ -55,26 +66,35 @@ pub fn stream(cluster: ClusterService, key: Option<WrappedKey>, now: Timestamp) 
     ))
 }
 
-enum BackupWriteError {
+pub(super) enum BackupWriteError {
     ClientDisconnected,
     Failed(String),
 }
 
-struct Writer {
-    cluster: ClusterService,
+pub(super) struct Writer {
+    pub(super) cluster: ClusterService,
     sender: mpsc::Sender<Result<Bytes, OperatorError>>,
 }
 
 impl Writer {
-    async fn run(&self, key: Option<WrappedKey>, now: Timestamp) -> Result<(), BackupWriteError> {
+    async fn run(
+        &self,
+        key: Option<WrappedKey>,
+        extras: Extras,
+        now: Timestamp,
+    ) -> Result<(), BackupWriteError> {
         let shards = self.cluster.shard_count();
+        self.write_bytes(encode_file_header(key.is_some(), !extras.is_empty()))
+            .await?;
+        let map = self.cluster.0.control_plane.map();
         let manifest = Manifest {
             cluster: self.cluster.cluster_id(),
             shards,
             created_at: now.millis(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
+            extras,
+            history_archives: self.history_archives(&map, extras).await?,
         };
-        self.write_bytes(encode_file_header(key.is_some())).await?;
         self.write_frame(Frame::Manifest(manifest)).await?;
         if let Some(key) = key {
             self.write_frame(Frame::Key(key)).await?;
@@ -84,6 +104,9 @@ impl Writer {
         }
         if self.cluster.has_catalog() {
             self.write_shard(ShardId::META).await?;
+        }
+        if !extras.is_empty() {
+            Box::pin(self.write_files(&map, extras)).await?;
         }
         self.write_frame(Frame::End(End { shards })).await
     }
@@ -127,39 +150,45 @@ impl Writer {
             node: node.0,
         }))
         .await?;
-        let (mut bytes, mut crc) = (0, crc32fast::Hasher::new());
-        loop {
-            let request = ReadSnapshot {
-                ticket: cut.ticket,
-                offset: bytes,
-            };
-            let part = match self.cluster.call(node, request, PART_TIMEOUT).await {
-                Ok(part) => part,
-                Err(why) => return self.abandon(&why).await,
-            };
-            bytes += part.bytes.len() as u64;
-            crc.update(&part.bytes);
-            if !part.bytes.is_empty() {
-                self.write_frame(Frame::Part(part.bytes.to_vec())).await?;
-            }
-            if part.is_last {
-                break;
-            }
-        }
+        let Checksum { bytes, crc32 } = self.write_parts(node, cut.ticket).await?;
         let end = ShardEnd {
             shard: shard.0,
             bytes,
-            crc32: crc.finalize(),
+            crc32,
         };
         self.write_frame(Frame::ShardEnd(end)).await
     }
 
-    async fn abandon(&self, why: &str) -> Result<(), BackupWriteError> {
-        self.write_frame(Frame::Abandoned).await?;
-        Err(BackupWriteError::Failed(why.to_owned()))
+    /// Writes a snapshot that `node` has opened. Marks it as abandoned if a read fails.
+    pub(super) async fn write_parts(
+        &self,
+        node: NodeId,
+        ticket: u64,
+    ) -> Result<Checksum, BackupWriteError> {
+        let mut checksum = Checksum::default();
+        loop {
+            let request = ReadSnapshot {
+                ticket,
+                offset: checksum.bytes,
+            };
+            let part = match self.cluster.call(node, request, PART_TIMEOUT).await {
+                Ok(part) => part,
+                Err(why) => {
+                    self.write_frame(Frame::Abandoned).await?;
+                    return Err(BackupWriteError::Failed(why));
+                },
+            };
+            checksum.update(&part.bytes);
+            if !part.bytes.is_empty() {
+                self.write_frame(Frame::Part(part.bytes.to_vec())).await?;
+            }
+            if part.is_last {
+                return Ok(checksum);
+            }
+        }
     }
 
-    async fn write_frame(&self, frame: Frame) -> Result<(), BackupWriteError> {
+    pub(super) async fn write_frame(&self, frame: Frame) -> Result<(), BackupWriteError> {
         self.write_bytes(frame.encode()).await
     }
 

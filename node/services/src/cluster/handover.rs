@@ -21,7 +21,7 @@ use crate::{events::handover::MediaHandover, history::handover::HistoryHandover,
 
 /// Poll interval of the node's own state, and the retry interval after a failure.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval at which unneeded copies of other nodes' histories are deleted.
+/// Interval at which unneeded copies of history files are deleted.
 const CLEANUP_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A wire type.
@@ -64,6 +64,7 @@ impl ClusterService {
         let cleanup = Task::new("inherited_history")
             .every(CLEANUP_INTERVAL)
             .spawn(self.clone(), |cluster| {
+                cluster.0.cuts.evict_idle();
                 Box::pin(cluster.maintain_inherited())
             });
         [handover, cleanup]

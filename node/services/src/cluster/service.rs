@@ -271,6 +271,7 @@ impl ClusterService {
     pub fn backup(
         &self,
         passphrase: Option<users::Secret>,
+        extras: backup::format::Extras,
     ) -> BoxFuture<'_, Result<BackupStream, OperatorError>> {
         let now = self.0.clock.wall();
         Box::pin(async move {
@@ -278,7 +279,7 @@ impl ClusterService {
                 Some(passphrase) => self.wrapped_key(passphrase).await?,
                 None => None,
             };
-            let parts: BackupStream = backup::stream(self.clone(), key, now);
+            let parts: BackupStream = backup::stream(self.clone(), key, extras, now);
             Ok(parts)
         })
     }

@@ -1,4 +1,4 @@
-//! Chunked reads of snapshots of this node's shards.
+//! Chunked reads of snapshots of this node's shards and history files.
 
 use std::{
     collections::BTreeMap,
@@ -58,10 +58,7 @@ impl SnapshotReaders {
         shards: &Shards,
         shard: ShardId,
     ) -> Result<SnapshotHandle, String> {
-        self.evict_idle();
-        if self.open.lock().len() >= OPEN_MAX {
-            return Err("too many backups at once".to_owned());
-        }
+        self.check_capacity()?;
         let snapshot = shards.export_snapshot(shard).await?;
         let reader = snapshot.open().map_err(|error| error.to_string())?;
         Ok(self.open(reader, snapshot.mark.index))
@@ -81,7 +78,15 @@ impl SnapshotReaders {
         Ok(self.open(Box::new(Cursor::new(bytes)), index))
     }
 
-    fn open(&self, reader: Box<dyn Read + Send>, index: u64) -> SnapshotHandle {
+    pub(crate) fn check_capacity(&self) -> Result<(), String> {
+        self.evict_idle();
+        if self.open.lock().len() >= OPEN_MAX {
+            return Err("too many backups at once".to_owned());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn open(&self, reader: Box<dyn Read + Send>, index: u64) -> SnapshotHandle {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         let open = OpenSnapshot {
             reader,
@@ -124,7 +129,8 @@ impl SnapshotReaders {
         })
     }
 
-    fn evict_idle(&self) {
+    /// Closes the files of interrupted backups, which frees their disk space.
+    pub(super) fn evict_idle(&self) {
         self.open
             .lock()
             .retain(|_, open| open.touched.elapsed() < IDLE_TIMEOUT);

@@ -92,7 +92,7 @@ async fn send_file(
     (origin, path, bytes): (NodeId, &str, u64),
     bytes_left: &mut u64,
 ) -> Result<(), String> {
-    let store = (origin != cluster.0.nodes.me()).then_some(origin.0);
+    let store = cluster.store_of(origin);
     let mut offset = 0;
     while offset < bytes {
         let (name, length) = (path.to_owned(), CHUNK_BYTES.min(bytes - offset));

@@ -14,9 +14,9 @@ use umbel_actors::{
     tasks::{Next, TaskError, TaskResult},
 };
 use umbel_core::{cluster::ClusterMap, ids::NodeId};
-use umbel_history::{Inherited, Query, QueryResult};
+use umbel_history::{Inherited, Query, QueryResult, Snapshot, Stage};
 
-use super::LocalHistory;
+use super::{LocalHistory, archive::query::QueryArchive};
 use crate::cluster::{
     ClusterService,
     handover::GetHandover,
@@ -30,6 +30,27 @@ impl LocalHistory {
         if let Some(inherited) = &self.inherited {
             inherited.pause(is_paused);
         }
+    }
+
+    pub(crate) async fn list(
+        &self,
+        store: Option<u64>,
+        stage: Stage,
+    ) -> Result<Vec<String>, String> {
+        if self.inherited.is_none() {
+            return Ok(Vec::new());
+        }
+        self.with_inherited(move |stores| stores.list(store, stage))
+            .await
+    }
+
+    pub(crate) async fn snapshot(
+        &self,
+        store: Option<u64>,
+        path: String,
+    ) -> Result<Snapshot, String> {
+        self.with_inherited(move |stores| stores.snapshot(store, &path))
+            .await
     }
 
     /// Runs `work` in a blocking thread.
@@ -46,6 +67,11 @@ impl LocalHistory {
 }
 
 impl ClusterService {
+    /// Converts an origin to the form that [`Inherited`] takes.
+    pub(crate) fn store_of(&self, origin: NodeId) -> Option<u64> {
+        (origin != self.0.nodes.me()).then_some(origin.0)
+    }
+
     /// Queries the histories of removed nodes. Returns each holder, sorted by ID, with its result if
     /// it responded.
     pub(super) async fn query_inherited(
@@ -106,6 +132,7 @@ requests! {
         Query(QueryInherited) since V0_3,
         Write(WriteCopy) since V0_3,
         Seal(SealCopy) since V0_3,
+        Archive(QueryArchive) since V0_3,
     }
 }
 
@@ -114,6 +141,7 @@ responses! {
     pub(crate) enum InheritedResponse {
         Result(Box<QueryResult>),
         Done(()),
+        Archived(Option<Box<QueryResult>>),
     }
 }
 

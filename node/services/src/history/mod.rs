@@ -1,5 +1,6 @@
 //! Node-local history: records fleet reports and events, and serves queries from other nodes.
 
+pub(crate) mod archive;
 pub(crate) mod handover;
 pub(crate) mod inherited;
 pub mod presence;
@@ -14,19 +15,28 @@ use umbel_core::time::Timestamp;
 use umbel_history::{Environment, History, Inherited, Query, QueryResult};
 use umbel_storage::space::{Probe, file_system_probe};
 
-use self::recorder::Recorder;
+pub use self::archive::ArchiveBucket;
 pub use self::service::{Gaps, HEARTBEAT, HistoryReader, HistoryService, too_large};
+use self::{archive::Archive, recorder::Recorder};
 
 /// Maximum number of concurrent queries. Each occupies a thread and a core. Further queries wait.
 const READERS_MAX: usize = 4;
 /// Shutdown normally needs one write and one fsync.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
+#[derive(Clone, Debug)]
+pub struct HistorySettings {
+    pub store: umbel_history::Config,
+    /// The bucket for closed files.
+    pub archive: Option<umbel_media::Bucket>,
+}
+
 /// The history store of this node, if history is enabled. Cheap to clone.
 #[derive(Clone)]
 pub struct LocalHistory {
     store: Option<Arc<History>>,
     inherited: Option<Arc<Inherited>>,
+    archive: Option<Arc<Archive>>,
     readers: Arc<Semaphore>,
 }
 
@@ -34,13 +44,14 @@ impl LocalHistory {
     /// Starts recording the fleet. Call this before fleet recovery, because recovery marks lost
     /// devices offline.
     pub fn start(
-        settings: Option<umbel_history::Config>,
+        settings: Option<HistorySettings>,
         data_dir: &Path,
         fleet: &LocalFleet,
         clock: &Arc<dyn Clock>,
     ) -> io::Result<Self> {
-        let mut inherited = None;
-        let store = settings.map(|history| {
+        let (mut inherited, mut archive) = (None, None);
+        let store = settings.map(|settings| {
+            let history = settings.store;
             let machine = SystemEnvironment {
                 clock: Arc::clone(clock),
                 // The directory may be a symlink to another disk, or may not exist yet.
@@ -50,8 +61,11 @@ impl LocalHistory {
                 ],
             };
             let others = Inherited::new(history.clone(), Arc::new(machine));
-            let environment = inherited.insert(Arc::new(others)).environment();
-            History::start(history, environment).map(Arc::new)
+            let others = inherited.insert(Arc::new(others));
+            archive = settings
+                .archive
+                .map(|bucket| Arc::new(Archive::new(bucket, Arc::clone(others))));
+            History::start(history, others.environment()).map(Arc::new)
         });
         let store = store.transpose()?;
         if let Some(store) = &store {
@@ -62,6 +76,7 @@ impl LocalHistory {
         Ok(Self {
             store,
             inherited,
+            archive,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         })
     }

@@ -3,13 +3,14 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use serde::{Deserialize, Serialize};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{ids::NodeId, time::Timestamp};
 use umbel_history::{LimitExceeded, Query, QueryResult};
 use utoipa::ToSchema;
 
+use super::archive::query::{ARCHIVE_TIMEOUT, QueryArchive};
 use crate::{
     Services,
     cluster::{ClusterService, rpc::NodeRpc},
@@ -32,6 +33,13 @@ pub struct Gathered {
     pub damaged: BTreeSet<NodeId>,
     /// Removed nodes whose history is lost.
     pub lost: BTreeSet<NodeId>,
+}
+
+impl Gathered {
+    fn add(&mut self, node: NodeId, answer: QueryResult, query: &Query) {
+        self.damaged.extend(answer.is_damaged.then_some(node));
+        self.answer.merge(answer, query);
+    }
 }
 
 /// Runs the history queries of one request and tracks their gaps.
@@ -80,11 +88,12 @@ pub fn too_large() -> ServiceError {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = HistoryGaps)]
 pub struct Gaps {
-    /// Nodes that did not respond. Their data is missing from this response.
+    /// Nodes that did not respond. Their data is missing from this response, except what was read from the archive in S3.
     pub missing_nodes: BTreeSet<u64>,
     /// Nodes that could not read all of their files. Their logs name the files.
     pub damaged_nodes: BTreeSet<u64>,
-    /// Present if a forced removal has lost history of this time range: the nodes that recorded it. A retry does not help.
+    /// Present if a forced removal has lost history of this time range: the nodes that recorded it. The response has only
+    /// their data from the archive in S3, if any.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[schema(required = false)]
     pub lost_nodes: BTreeSet<u64>,
@@ -136,22 +145,63 @@ impl HistoryService {
         let replies = self.cluster.call_nodes(nodes, request, RPC_TIMEOUT);
         let inherited = self.cluster.query_inherited(&map, &query, RPC_TIMEOUT);
         let (mut replies, inherited) = join(replies, inherited).await;
-        for (holder, answer) in inherited {
-            match answer {
-                Some(answer) => replies.by_node.push((holder, answer)),
-                None => replies.missing.push(holder),
-            }
-        }
         let mut all = Gathered::default();
-        all.missing.extend(replies.missing);
         all.lost
             .extend(map.lost_histories(self.earliest_time(&query)));
+        // The origins of the histories that no node has read.
+        let mut unread = all.lost.clone();
+        unread.extend(&replies.missing);
+        for (holder, answer) in inherited {
+            if let Some(answer) = answer {
+                replies.by_node.push((holder, answer));
+            } else {
+                replies.missing.push(holder);
+                let origins = map.departures.keys();
+                unread
+                    .extend(origins.filter(|origin| map.history_holder(**origin) == Some(holder)));
+            }
+        }
+        all.missing.extend(replies.missing);
+        // All nodes choose the same reader, so that only one of them downloads a file.
+        let reader = replies
+            .by_node
+            .iter()
+            .map(|(node, _)| *node)
+            .find(has_history);
         // Timeline pagination needs the same order on every node.
         for (node, answer) in replies.by_node {
-            all.damaged.extend(answer.is_damaged.then_some(node));
-            all.answer.merge(*answer, &query);
+            all.add(node, *answer, &query);
+        }
+        if let Some(reader) = reader {
+            self.add_archives(&mut all, reader, unread, &query).await;
         }
         all
+    }
+
+    async fn add_archives(
+        &self,
+        all: &mut Gathered,
+        reader: NodeId,
+        origins: BTreeSet<NodeId>,
+        query: &Query,
+    ) {
+        let calls = origins.iter().map(|&origin| {
+            let request = QueryArchive {
+                origin,
+                query: Box::new(query.clone()),
+            };
+            self.cluster
+                .call_nodes(vec![reader], request, ARCHIVE_TIMEOUT)
+        });
+        let replies = join_all(calls.collect::<Vec<_>>()).await;
+        for (origin, reply) in origins.into_iter().zip(replies) {
+            match reply.into_values().next() {
+                Some(Some(answer)) => all.add(origin, *answer, query),
+                Some(None) => {},
+                // A retry can return more data, although the node is lost.
+                None => all.missing.extend(all.lost.get(&origin)),
+            }
+        }
     }
 
     /// Returns the start of the query's time range, or of the retention period if that is later.

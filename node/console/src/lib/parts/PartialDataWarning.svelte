@@ -11,7 +11,7 @@
   <p class="notice warn">Incomplete data: {nodes.length > 1 ? 'nodes' : 'node'} {nodes.join(', ')} did not respond.</p>
 {:else if lost.length > 0}
   <p class="notice warn">
-    Incomplete data: the history of {lost.length > 1 ? 'nodes' : 'node'}
+    Incomplete data: history of {lost.length > 1 ? 'nodes' : 'node'}
     {lost.join(', ')} was lost in a forced removal.
   </p>
 {/if}

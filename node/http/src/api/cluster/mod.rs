@@ -18,6 +18,7 @@ use axum::{
 use serde::Deserialize;
 use umbel_core::json::Json as Value;
 use umbel_services::{
+    backup::format::Extras,
     cluster::{Cluster, LOCAL_DATA, Nodes, OperatorError, Shards, Token},
     users::Secret,
 };
@@ -26,7 +27,7 @@ use utoipa::ToSchema;
 use super::{
     Context,
     body::JsonBody,
-    input::PathParams,
+    input::{Parameters, PathParams},
     openapi::problems::{ChangeErrors, CommonErrors},
     routes::{Route, routes},
 };
@@ -384,6 +385,18 @@ pub(super) async fn set_replace_after(
     Ok(changed(Change::field("seconds", seconds)))
 }
 
+/// The data to back up besides the replicated data.
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct BackupParams {
+    /// Also back up the telemetry history and the timelines.
+    #[param(required = false, default = false)]
+    history: bool,
+    /// Also back up the media files on the disks of the nodes.
+    #[param(required = false, default = false)]
+    media: bool,
+}
+
 /// Download a backup of the cluster.
 ///
 /// `umbel restore` reads this format. If the backup cannot be completed, the server aborts the connection.
@@ -395,13 +408,17 @@ pub(super) async fn set_replace_after(
     audit = ("cluster", "backup"),
     operation_id = "backup",
     tag = "cluster",
+    params(BackupParams),
     responses(
         (status = 200, description = "The backup", body = String, content_type = "application/octet-stream"),
         CommonErrors
     )
 )]
-pub(super) async fn backup(State(context): State<Context>) -> Result<Response, Problem> {
-    backup_response(&context, None).await
+pub(super) async fn backup(
+    State(context): State<Context>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    backup_response(&context, &parameters, None).await
 }
 
 /// The passphrase that protects the secrets in a backup.
@@ -423,6 +440,7 @@ pub(super) struct Passphrase {
     audit = ("cluster", "backup"),
     operation_id = "backupWithKeys",
     tag = "cluster",
+    params(BackupParams),
     request_body = Passphrase,
     responses(
         (status = 200, description = "The backup", body = String, content_type = "application/octet-stream"),
@@ -431,16 +449,21 @@ pub(super) struct Passphrase {
 )]
 pub(super) async fn backup_with_keys(
     State(context): State<Context>,
+    parameters: Parameters,
     JsonBody(Passphrase { passphrase }): JsonBody<Passphrase>,
 ) -> Result<Response, Problem> {
-    backup_response(&context, Some(Secret::new(passphrase))).await
+    backup_response(&context, &parameters, Some(Secret::new(passphrase))).await
 }
 
 async fn backup_response(
     context: &Context,
+    parameters: &Parameters,
     passphrase: Option<Secret>,
 ) -> Result<Response, Problem> {
-    let parts = context.services.cluster.backup(passphrase).await?;
+    parameters.reject_repeats()?;
+    let BackupParams { history, media } = parameters.parse()?;
+    let extras = Extras { history, media };
+    let parts = context.services.cluster.backup(passphrase, extras).await?;
     let kind = HeaderValue::from_static("application/octet-stream");
     let (streamed, parts) = StreamOutcome::watch(parts);
     let body = Body::from_stream(parts);

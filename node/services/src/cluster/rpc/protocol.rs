@@ -9,6 +9,7 @@ use umbel_mqtt::broker::{ClientView, SubscriptionView, diagnostics};
 
 use super::requests;
 use crate::{
+    backup::rpc::{BackupRequest, BackupResponse},
     certificates::policy_updates::ApplyPolicies,
     clients::rpc::{
         Diagnose, DisconnectClient, GetClient, GetConnection, ListClients, ListSubscriptions,
@@ -56,6 +57,7 @@ requests! {
         ShedConnections(ShedConnections) since V0_3,
         Handover(GetHandover) since V0_3,
         Inherited(InheritedRequest) since V0_3,
+        Backup(BackupRequest) since V0_3,
     }
 }
 
@@ -80,5 +82,6 @@ responses! {
         Disconnected(u64),
         Handover(HandoverStatus),
         Inherited(InheritedResponse),
+        Backup(BackupResponse),
     }
 }

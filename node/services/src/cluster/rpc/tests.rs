@@ -570,3 +570,32 @@ fn handover_encoding_is_stable() {
     assert_encoding(&NodeRequest::Media(adopt), "100204010161050602000300");
     assert_encoding(&NodeResponse::Media(MediaResponse::Adopted(7)), "0d0307");
 }
+
+#[test]
+fn backup_and_archive_messages_keep_their_encoding() {
+    use umbel_history::{Snapshot, Stage};
+
+    use super::WireRequest as _;
+    use crate::{
+        backup::rpc::{BackupResponse, ListHistory, ListMedia, OpenHistory},
+        history::inherited::InheritedResponse,
+    };
+
+    let (origin, stage, path) = (NodeId(2), Stage::Months, "a".to_owned());
+    assert_encoding(&ListHistory { origin, stage }.into_request(), "15000202");
+    assert_encoding(&OpenHistory { origin, path }.into_request(), "1501020161");
+    let (after, limit) = (None, 3);
+    assert_encoding(&ListMedia { after, limit }.into_request(), "15020003");
+    for (response, bytes) in [
+        (BackupResponse::Paths(Vec::new()), "120000"),
+        (BackupResponse::Ticket(Snapshot::Open(3)), "12010003"),
+        (BackupResponse::Ticket(Snapshot::Damaged), "120102"),
+        (BackupResponse::Media(Vec::new()), "120200"),
+    ] {
+        assert_encoding(&NodeResponse::Backup(response), bytes);
+    }
+    assert_encoding(
+        &NodeResponse::Inherited(InheritedResponse::Archived(None)),
+        "110200",
+    );
+}

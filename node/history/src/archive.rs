@@ -1,0 +1,119 @@
+//! Which files belong into an archive outside the node, and queries over copies of them. The caller
+//! transfers the files. All calls block.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
+    time::SystemTime,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Config, FilePath, Inherited, Query, QueryResult,
+    files::Part,
+    key::{DAY, HOUR},
+    partition::Partition,
+    path::store_root,
+    read,
+    store::Shared,
+    write::first_day,
+};
+
+/// The file of a day that is over, or the hourly rows of such days.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedFile {
+    pub modified: SystemTime,
+    /// A half-open range of Unix milliseconds that contains the time of every record.
+    pub times: (u64, u64),
+}
+
+impl ClosedFile {
+    pub fn is_needed_by(&self, query: &Query, path: &FilePath) -> bool {
+        let (parts, (from, to)): (&[Part], _) = match query {
+            Query::Samples { range, .. } => (&[Part::Samples], range.millis()),
+            Query::Series { range, step, .. } => {
+                let (from, to) = range.millis();
+                if [from, to, *step].iter().all(|time| time % HOUR == 0) {
+                    (&[Part::Hourly], (from, to))
+                } else {
+                    // Without its day file, an hourly row counts at the start of its hour.
+                    (
+                        &[Part::Samples, Part::Hourly],
+                        (from, to.saturating_add(HOUR)),
+                    )
+                }
+            },
+            Query::Timeline { range, .. } => (&[Part::Changes, Part::Events], range.millis()),
+            Query::FirstChanges { after, .. } => (&[Part::Changes], (after.millis(), u64::MAX)),
+            Query::Outages { range, .. } => (&[Part::Changes], (range.from.millis(), u64::MAX)),
+        };
+        parts.contains(&path.part) && self.times.0 < to && self.times.1 > from
+    }
+}
+
+impl Inherited {
+    /// Lists the closed files by relative path. Leaves out samples and hourly rows during a rollup,
+    /// so that the hourly rows of an archive cover its samples.
+    pub fn closed_files(&self, origin: Option<u64>) -> io::Result<BTreeMap<String, ClosedFile>> {
+        let (root, manifest) = (self.root(origin), self.manifest(origin)?);
+        let today = self.environment().now().millis() / DAY;
+        let (mut closed, mut is_rolling_up) = (Vec::new(), false);
+        for (name, (_, modified)) in &manifest {
+            let path = FilePath::parse(name)?;
+            let Some(period) = path.period(&root).filter(|period| !period.is_set_aside) else {
+                continue;
+            };
+            let times = if path.part == Part::Hourly {
+                (period.first_day * DAY, period.end_day * DAY)
+            } else if period.end_day > today {
+                continue;
+            } else if let Ok(Some(file)) = Partition::read(&period.path) {
+                is_rolling_up |=
+                    path.part == Part::Samples && matches!(file.is_rolled_up(), Ok(false));
+                file.time_range(period.first_day)
+            } else {
+                // The snapshot of this file reports the cause.
+                (0, u64::MAX)
+            };
+            let log = manifest.get(&format!("{name}-wal"));
+            let modified = *log.map_or(modified, |(_, logged)| logged.max(modified));
+            closed.push((path, ClosedFile { modified, times }));
+        }
+        closed.retain(|(path, _)| {
+            let is_changing = is_rolling_up && matches!(path.part, Part::Samples | Part::Hourly);
+            !is_changing && !self.is_expired(path)
+        });
+        Ok(closed
+            .into_iter()
+            .map(|(path, file)| (path.to_string(), file))
+            .collect())
+    }
+
+    /// Returns whether the retention period of a file has ended. Does no I/O.
+    pub fn is_expired(&self, path: &FilePath) -> bool {
+        let (config, now) = (self.config(), self.environment().now().millis());
+        let first_day = first_day(config.retention(path.part), now);
+        path.period(&config.folder)
+            .is_some_and(|period| period.end_day <= first_day)
+    }
+
+    /// Runs a query over the directory `root`, which has copies of `files`.
+    pub fn query_copies(&self, root: &Path, files: &[FilePath], query: &Query) -> QueryResult {
+        let mut result = QueryResult::default();
+        for restored in files
+            .iter()
+            .map(|path| path.restored)
+            .collect::<BTreeSet<_>>()
+        {
+            let config = Config {
+                folder: store_root(root, restored),
+                ..self.config().clone()
+            };
+            let store = Shared::new(config, self.environment());
+            result.merge(read::execute_query(&store, query), query);
+        }
+        result
+    }
+}

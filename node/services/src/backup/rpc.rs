@@ -1,0 +1,83 @@
+//! Requests for the files on a node's disk.
+
+use serde::{Deserialize, Serialize};
+use umbel_actors::responses;
+use umbel_core::{events::FileId, ids::NodeId};
+use umbel_history::{Snapshot, Stage};
+
+use crate::cluster::{
+    ClusterService,
+    rpc::{NodeRpc, requests},
+};
+
+requests! {
+    enum BackupRequest -> BackupResponse {
+        ListHistory(ListHistory) since V0_3,
+        OpenHistory(OpenHistory) since V0_3,
+        ListMedia(ListMedia) since V0_3,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, Serialize, Deserialize)]
+    pub(crate) enum BackupResponse {
+        Paths(Vec<String>),
+        Ticket(Snapshot<u64>),
+        Media(Vec<(FileId, u64)>),
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListHistory {
+    pub(crate) origin: NodeId,
+    pub(crate) stage: Stage,
+}
+
+impl NodeRpc for ListHistory {
+    type Reply = Vec<String>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster
+            .0
+            .history
+            .list(cluster.store_of(self.origin), self.stage)
+            .await
+    }
+}
+
+/// The reply has a ticket for `ReadSnapshot`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OpenHistory {
+    pub(crate) origin: NodeId,
+    pub(crate) path: String,
+}
+
+impl NodeRpc for OpenHistory {
+    type Reply = Snapshot<u64>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let (store, readers) = (cluster.store_of(self.origin), &cluster.0.cuts);
+        readers.check_capacity()?;
+        Ok(match cluster.0.history.snapshot(store, self.path).await? {
+            Snapshot::Open(file) => Snapshot::Open(readers.open(Box::new(file), 0).ticket),
+            Snapshot::Deleted => Snapshot::Deleted,
+            Snapshot::Damaged => Snapshot::Damaged,
+        })
+    }
+}
+
+/// The reply has the size of each file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ListMedia {
+    pub(crate) after: Option<FileId>,
+    pub(crate) limit: u32,
+}
+
+impl NodeRpc for ListMedia {
+    type Reply = Vec<(FileId, u64)>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let files = cluster.media().list(self.after, self.limit as usize).await;
+        files.map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,174 @@
+//! The layout of history archives in a bucket.
+//!
+//! `history/NAME/index.json` lists the files of one node's history. A file is stored in numbered
+//! segments, `history/NAME/PATH.SLOT.NUMBER`. A new version goes to the other of two slots, so an
+//! interrupted upload leaves the listed version intact.
+
+use std::{collections::BTreeMap, fs};
+
+use anyhow::{Context as _, Result, ensure};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    fs::File,
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+};
+use umbel_actors::ports::BoxFuture;
+use umbel_history::archive::ClosedFile;
+use umbel_media::{Bucket, BucketClient, MediaError};
+
+/// Bounds the memory of a transfer. It is part of the stored format.
+const SEGMENT_BYTES: usize = 8 << 20;
+/// Enough for 20,000 files. The default retention keeps about 90.
+const INDEX_BYTES_MAX: usize = 4 << 20;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Index {
+    /// By relative path.
+    pub files: BTreeMap<String, ArchivedFile>,
+    /// The keys of segments that remain to be deleted.
+    pub(super) garbage: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedFile {
+    pub(super) source: ClosedFile,
+    pub(super) bytes: u64,
+    crc32: u32,
+    slot: u8,
+}
+
+impl ArchivedFile {
+    pub(super) fn segment_keys(&self, path: &str) -> Vec<String> {
+        let numbers = 0..self.bytes.div_ceil(SEGMENT_BYTES as u64);
+        numbers
+            .map(|number| segment_key(path, self.slot, number))
+            .collect()
+    }
+}
+
+pub struct ArchiveBucket(BucketClient);
+
+impl ArchiveBucket {
+    pub fn new(bucket: Bucket) -> Self {
+        Self(BucketClient::new(bucket))
+    }
+
+    /// An archive that does not exist has an empty index.
+    pub fn index<'a>(&'a self, archive: &'a str) -> BoxFuture<'a, Result<Index>> {
+        Box::pin(async move {
+            let key = object_key(archive, "index.json");
+            match self.0.get(&key, INDEX_BYTES_MAX).await {
+                Ok(json) => serde_json::from_slice(&json).context(key),
+                Err(MediaError::Gone) => Ok(Index::default()),
+                Err(error) => Err(error).context(key),
+            }
+        })
+    }
+
+    /// Stores the index, and then deletes its garbage. An empty index is deleted too.
+    pub(super) async fn commit(&self, archive: &str, index: &mut Index) -> Result<()> {
+        let key = object_key(archive, "index.json");
+        if !index.garbage.is_empty() {
+            self.0
+                .put_bytes(&key, serde_json::to_vec(index)?.into())
+                .await?;
+        }
+        for segment in std::mem::take(&mut index.garbage) {
+            self.0.delete(&object_key(archive, &segment)).await?;
+        }
+        if index.files.is_empty() {
+            return Ok(self.0.delete(&key).await?);
+        }
+        Ok(self
+            .0
+            .put_bytes(&key, serde_json::to_vec(index)?.into())
+            .await?)
+    }
+
+    /// Uploads a file and commits it. The index must have no garbage.
+    pub(super) async fn upload(
+        &self,
+        (archive, index): (&str, &mut Index),
+        (path, source): (&str, ClosedFile),
+        file: fs::File,
+    ) -> Result<()> {
+        let slot = index
+            .files
+            .get(path)
+            .map_or(0, |previous| previous.slot ^ 1);
+        let (mut file, mut bytes, mut crc) = (File::from_std(file), 0, crc32fast::Hasher::new());
+        for number in 0.. {
+            let mut segment = Vec::new();
+            if (&mut file)
+                .take(SEGMENT_BYTES as u64)
+                .read_to_end(&mut segment)
+                .await?
+                == 0
+            {
+                break;
+            }
+            bytes += segment.len() as u64;
+            crc.update(&segment);
+            let key = object_key(archive, &segment_key(path, slot, number));
+            self.0.put_bytes(&key, segment.into()).await.context(key)?;
+        }
+        let file = ArchivedFile {
+            source,
+            bytes,
+            crc32: crc.finalize(),
+            slot,
+        };
+        if let Some(previous) = index.files.insert(path.to_owned(), file) {
+            index.garbage = previous.segment_keys(path);
+        }
+        self.commit(archive, index).await
+    }
+
+    /// Writes a listed file to `target`, and verifies its checksum.
+    pub fn download<'a>(
+        &'a self,
+        archive: &'a str,
+        (path, file): (&'a str, &'a ArchivedFile),
+        target: fs::File,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (mut target, mut crc) = (File::from_std(target), crc32fast::Hasher::new());
+            for key in file.segment_keys(path) {
+                let key = object_key(archive, &key);
+                let segment = self.0.get(&key, SEGMENT_BYTES).await.context(key)?;
+                crc.update(&segment);
+                target.write_all(&segment).await?;
+                target.flush().await?;
+                // A backlog of unwritten pages would stall the Raft log on the same disk.
+                target.sync_data().await?;
+            }
+            let key = object_key(archive, path);
+            ensure!(
+                crc.finalize() == file.crc32,
+                "{key} does not match its checksum"
+            );
+            Ok(())
+        })
+    }
+}
+
+fn object_key(archive: &str, key: &str) -> String {
+    format!("history/{archive}/{key}")
+}
+
+fn segment_key(path: &str, slot: u8, number: u64) -> String {
+    format!("{path}.{slot}.{number}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_index_format_and_the_segment_keys_are_fixed() {
+        let json = r#"{"files":{"a":{"source":{"modified":{"secs_since_epoch":1,"nanos_since_epoch":2},"times":[3,4]},"bytes":8388609,"crc32":5,"slot":1}},"garbage":["a.0.0"]}"#;
+        let index: Index = serde_json::from_str(json).unwrap();
+        assert_eq!(serde_json::to_string(&index).unwrap(), json);
+        assert_eq!(index.files["a"].segment_keys("a"), ["a.1.0", "a.1.1"]);
+    }
+}

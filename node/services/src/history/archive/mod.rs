@@ -1,0 +1,74 @@
+//! Copies of closed history files in S3. A query reads them in place of a node that is down or lost.
+
+mod bucket;
+pub(crate) mod query;
+mod upload;
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::Path,
+    sync::Arc,
+};
+
+use tokio::sync::Mutex;
+use umbel_core::ids::NodeId;
+use umbel_history::Inherited;
+use umbel_media::Bucket;
+
+pub use self::bucket::ArchiveBucket;
+use self::query::Cache;
+use crate::cluster::ClusterService;
+
+pub(super) struct Archive {
+    bucket: ArchiveBucket,
+    stores: Arc<Inherited>,
+    cache: Arc<Mutex<Cache>>,
+}
+
+impl Archive {
+    pub(super) fn new(bucket: Bucket, stores: Arc<Inherited>) -> Self {
+        let cache = Cache::new(stores.config().folder.join("cache"));
+        Self {
+            bucket: ArchiveBucket::new(bucket),
+            cache: Arc::new(Mutex::new(cache)),
+            stores,
+        }
+    }
+}
+
+impl ClusterService {
+    /// Returns the name of the archive of the history that `origin` recorded. The name differs
+    /// between clusters that share a bucket. Unlike the cluster ID, it survives a quorum recovery.
+    pub(crate) async fn archive_name(&self, origin: NodeId) -> Result<Option<String>, String> {
+        let (history, map) = (&self.0.history, self.0.control_plane.map());
+        let Some(node) = map.nodes.get(&origin) else {
+            return Ok(None);
+        };
+        let name = format!("node-{origin}-{}", node.admitted_at.millis());
+        if self.0.transport.is_some() {
+            return Ok(Some(name));
+        }
+        if history.archive.is_none() {
+            return Ok(None);
+        }
+        // A standalone node counts as admitted at each start, so it stores its first name.
+        let stored = history.with_inherited(|stores| load_or_store(&stores.config().folder, name));
+        stored.await.map(Some)
+    }
+}
+
+fn load_or_store(folder: &Path, name: String) -> io::Result<String> {
+    let path = folder.join("archive-name");
+    match fs::read_to_string(&path) {
+        Ok(stored) if !stored.is_empty() => return Ok(stored),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Ok(_) | Err(_) => {},
+    }
+    fs::create_dir_all(folder)?;
+    let mut file = File::create(path)?;
+    file.write_all(name.as_bytes())?;
+    file.sync_all()?;
+    File::open(folder)?.sync_all()?;
+    Ok(name)
+}
