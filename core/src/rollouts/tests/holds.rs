@@ -102,5 +102,5 @@ fn a_held_rollout_releases_no_device() {
     world.hold();
     assert!(matches!(step(&world), Step::Wait(what) if what.contains("`hold`")));
     world.end_hold();
-    assert_eq!(step(&world), Step::Release(1));
+    assert_eq!(step(&world), Step::CheckGate);
 }
