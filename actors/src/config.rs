@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use umbel_core::{device::Rules, events, ids::ClientId};
+use umbel_core::{device::Rules, events, ids::ClientId, timeouts::TimeoutScale};
 
 use crate::bookkeeping::restart_policy::RestartPolicy;
 
@@ -39,6 +39,8 @@ pub struct Config {
     /// Processing deadline of a forwarded connect. Queuing may add a third, for a total of
     /// [`crate::Timing::deadline`], after which the gateway gives up.
     pub connect_within: Duration,
+    /// Applies to the timeouts and latency targets that are not fields of this struct.
+    pub timeout_scale: TimeoutScale,
     /// Domain rules: grace period, admission and shadow limits.
     pub rules: Rules,
     /// Maximum number of devices whose last heartbeat payload is kept. Each takes up to 2 KB,
@@ -71,6 +73,7 @@ impl Default for Config {
             restart: RestartPolicy::default(),
             resync_within: Duration::from_secs(5),
             connect_within: Duration::from_millis(1_500),
+            timeout_scale: TimeoutScale::default(),
             rules: Rules::default(),
             last_words_max: 500_000,
             audit_kept: Duration::from_hours(400 * 24),

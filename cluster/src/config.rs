@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use thiserror::Error;
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, timeouts::TimeoutScale};
 use umbel_storage::Boot;
 
 use crate::{codec, link::ELECTION_TIMEOUT, raft::types::NODE_MAX};
@@ -25,6 +25,8 @@ pub struct Config {
     /// Allowance for clock drift: the owner's lease ends this much earlier than its followers
     /// assume.
     pub lease_margin: Duration,
+    /// Applies to all timeouts except the election timeouts, which are used as given.
+    pub timeout_scale: TimeoutScale,
     pub snapshots: SnapshotConfig,
     pub changes: MembershipPolicy,
     /// The boot number, if [`crate::begin_boot`] was already called.
@@ -120,6 +122,7 @@ impl Config {
             election_min: Duration::from_millis(450),
             election_max: ELECTION_TIMEOUT,
             lease_margin: Duration::from_millis(90),
+            timeout_scale: TimeoutScale::default(),
             snapshots: SnapshotConfig::default(),
             changes: MembershipPolicy::default(),
             boot: None,
@@ -128,7 +131,8 @@ impl Config {
 
     /// Lease duration, measured from the send time of a request that a quorum acknowledged.
     pub(crate) fn lease(&self) -> Duration {
-        self.election_max.saturating_sub(self.lease_margin)
+        self.election_max
+            .saturating_sub(self.timeout_scale.apply(self.lease_margin))
     }
 
     /// Validates the settings that cannot change once groups are running.

@@ -143,7 +143,8 @@ impl RollbackGuard {
             met: met.map(|met| met.0),
             yours: boot.0,
         };
-        let answer = mux.call(node, NO_GROUP, &ask, None, CHECK_TIMEOUT).await;
+        let within = mux.transport().timeout_scale().apply(CHECK_TIMEOUT);
+        let answer = mux.call(node, NO_GROUP, &ask, None, within).await;
         if !matches!(answer, Ok(RaftResponse::Done(true))) {
             return;
         }

@@ -38,5 +38,5 @@ pub mod users;
 
 pub use base::{
     backoff, geo, ids, json, message, quota, shared_map, spelling, spreadsheet, text, time,
-    token_bucket, wheel, zone,
+    timeouts, token_bucket, wheel, zone,
 };

@@ -30,6 +30,7 @@ mod gateway;
 mod gossip;
 mod heartbeats;
 mod history;
+mod latency;
 mod lists;
 mod maintenance;
 mod owner;

@@ -11,6 +11,7 @@
 
 mod cluster;
 mod configured_node;
+mod delay_proxy;
 mod deploy;
 mod events;
 mod https;
@@ -28,6 +29,7 @@ use std::{fmt::Display, time::Duration};
 
 pub use cluster::{Cluster, ClusterOptions};
 pub use configured_node::{ConfiguredNode, TestCa};
+pub use delay_proxy::DelayProxy;
 pub use deploy::{check_metric_labels, deploy};
 pub use events::Events;
 pub use https::{Exchange, Https};

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use umbel_core::ids::ShardId;
+use umbel_core::{ids::ShardId, timeouts::TimeoutScale};
 
 use crate::{
     bookkeeping::congestion::{CongestionWindow, QUEUE_TIMEOUT, WindowLimits, WindowPermit},
@@ -34,11 +34,11 @@ pub(crate) struct ShardLimiter {
 }
 
 impl ShardLimiter {
-    pub(crate) fn for_connects(shards: usize) -> Self {
+    pub(crate) fn for_connects(shards: usize, scale: TimeoutScale) -> Self {
         let each = permits_per_shard(CONNECTS_MAX, shards, SHARD_CONNECTS_MIN);
         let sizes = WindowLimits {
             min: 1,
-            quick: TARGET_LATENCY,
+            quick: scale.apply(TARGET_LATENCY),
             ..WindowLimits::fixed(each)
         };
         Self::new(shards, sizes)
@@ -92,7 +92,7 @@ mod tests {
 
     #[tokio::test]
     async fn f22_a_permit_timeout_returns_overloaded_and_does_not_block_other_shards() {
-        let mut turns = ShardLimiter::for_connects(256);
+        let mut turns = ShardLimiter::for_connects(256, TimeoutScale::default());
         let mut taken = Vec::new();
         for _ in 0..SHARD_CONNECTS_MIN {
             taken.push(turns.acquire(ShardId(0)).await.expect("free"));

@@ -61,7 +61,8 @@ impl Gateways for Inner {
                 client: client.clone(),
                 epoch,
             };
-            match self.call_node(life.node, request, QUERY_TIMEOUT).await {
+            let within = self.fleet.common.config.timeout_scale.apply(QUERY_TIMEOUT);
+            match self.call_node(life.node, request, within).await {
                 Ok(Ok(hold)) => Some(hold),
                 Ok(Err(why)) => {
                     debug!(%client, error = %why, "a gateway rejected a connection query");

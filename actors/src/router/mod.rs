@@ -22,6 +22,7 @@ use umbel_core::{
     device::{Connect, Disconnect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShadowName, ShardId},
     streams::SinkPort,
+    timeouts::TimeoutScale,
 };
 use umbel_storage::nodes::Nodes;
 
@@ -75,6 +76,20 @@ pub struct Timing {
     /// Time after which an abandoned command can no longer be in flight. Three times `deadline`,
     /// because the last attempt may have waited in queues.
     pub sure_after: Duration,
+}
+
+impl Timing {
+    /// Adapts the timeouts to the round-trip time.
+    #[must_use]
+    pub fn scaled(self, scale: TimeoutScale) -> Self {
+        let deadline = scale.apply(self.deadline);
+        Self {
+            deadline,
+            nobody_within: scale.apply(self.nobody_within),
+            sure_after: self.sure_after.max(deadline * 3),
+            ..self
+        }
+    }
 }
 
 impl Default for Timing {
@@ -146,7 +161,7 @@ impl FleetRouter {
             timing,
             gateway: Gateway::new(shards),
             orphans: OwnerlessShards::new(shards),
-            turns: ShardLimiter::for_connects(shards),
+            turns: ShardLimiter::for_connects(shards, common.config.timeout_scale),
             ends: ShardLimiter::for_disconnects(shards),
             has_left: AtomicBool::new(false),
             dirty: Mutex::default(),

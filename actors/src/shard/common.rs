@@ -110,7 +110,10 @@ impl Common {
             meters: Meters::new(),
             census: PresenceTotals::default(),
             in_flight: PermitPool::new(config.node_in_flight_max),
-            connects: CongestionWindow::new(CONNECT_LIMITS),
+            connects: CongestionWindow::new(WindowLimits {
+                quick: config.timeout_scale.apply(CONNECT_LIMITS.quick),
+                ..CONNECT_LIMITS
+            }),
             awake: PermitPool::new(config.awake_max),
             last_words: PermitPool::new(config.last_words_max),
             streams: Streams::new(),

@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use umbel_core::timeouts::TimeoutScale;
+
 use super::wire::MESSAGE_BYTES_MAX;
 
 /// SWIM timing parameters.
@@ -36,6 +38,17 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Adapts probes and suspicion to the round-trip time.
+    #[must_use]
+    pub fn scaled(self, scale: TimeoutScale) -> Self {
+        Self {
+            probe: scale.apply(self.probe),
+            probe_answer: scale.apply(self.probe_answer),
+            suspicion: scale.apply(self.suspicion),
+            ..self
+        }
+    }
+
     pub(super) fn to_foca_config(self) -> foca::Config {
         let count = |n| NonZeroUsize::new(n).unwrap_or(NonZeroUsize::MIN);
         let every = |frequency, members| {

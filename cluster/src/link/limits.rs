@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use umbel_core::timeouts::TimeoutScale;
+
 use super::Service;
 
 /// Queue and concurrency limits per peer and service.
@@ -45,6 +47,16 @@ pub struct Timing {
     pub gone_after: Duration,
     /// Shorter `gone_after` for when the link was reset and new connections are refused.
     pub gone_after_refused: Duration,
+}
+
+impl Timing {
+    pub(super) fn scaled(self, scale: TimeoutScale) -> Self {
+        Self {
+            silence: scale.apply(self.silence),
+            gone_after: scale.apply(self.gone_after),
+            ..self
+        }
+    }
 }
 
 impl Default for Timing {

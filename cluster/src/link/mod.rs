@@ -18,7 +18,7 @@ use std::{fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, timeouts::TimeoutScale};
 use umbel_storage::{PeerError, nodes::Peer};
 
 pub use limits::{Limits, Timing};
@@ -27,7 +27,7 @@ use crate::LocalHealth;
 
 /// Election timeout assumed for peers that do not advertise one. It is the default in every
 /// release.
-pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(900);
+pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// A boxed, sendable future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -94,6 +94,9 @@ pub trait Transport: Send + Sync + 'static {
     /// effect.
     fn serve(&self, service: Service, handler: Arc<dyn Handler>);
     /// Sends an RPC. The request is queued in call order before this returns.
+    ///
+    /// The transport applies [`Self::timeout_scale`] to `within`, except for [`Service::Fleet`],
+    /// whose callers pass the remainder of a scaled deadline.
     fn request(
         &self,
         to: NodeId,
@@ -109,6 +112,10 @@ pub trait Transport: Send + Sync + 'static {
     /// The time for which a peer withholds its vote after hearing from a leader. The peer
     /// advertises it before its first response.
     fn election_timeout(&self, of: NodeId) -> Duration;
+    /// The factor for timeouts that include a round trip.
+    fn timeout_scale(&self) -> TimeoutScale {
+        TimeoutScale::default()
+    }
     /// This node's local health, which scales silence timeouts.
     fn local_health(&self) -> &LocalHealth;
     /// Number of times the peer has connected to this node.

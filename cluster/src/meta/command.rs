@@ -64,7 +64,7 @@ impl Inner {
         self: &Arc<Self>,
         ask: &MetaRequest,
     ) -> Result<MetaResponse, MetaError> {
-        let until = Instant::now() + COMMAND_TIMEOUT;
+        let until = Instant::now() + self.transport.timeout_scale().apply(COMMAND_TIMEOUT);
         let mut hint = None;
         let mut unknown = false;
         for turn in 0.. {

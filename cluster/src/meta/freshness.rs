@@ -259,7 +259,7 @@ async fn survey(inner: &Arc<Inner>) -> Option<Progress> {
             } else {
                 LONG_TIMEOUT
             };
-            deadline = deadline.min(Instant::now() + rest);
+            deadline = deadline.min(Instant::now() + inner.transport.timeout_scale().apply(rest));
         }
     }
     Some(all)

@@ -374,7 +374,8 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
         // CPUs, and resending adds load. The lease also counts late responses, so with a longer
         // round trip the owner keeps its lease but replicates nothing.
         heartbeat_interval: millis(if with_peers {
-            (config.heartbeat * 3).min(config.election_min.saturating_sub(Duration::from_millis(1)))
+            let timeout = config.timeout_scale.apply(config.heartbeat * 3);
+            timeout.min(config.election_min.saturating_sub(Duration::from_millis(1)))
         } else {
             config.heartbeat
         }),

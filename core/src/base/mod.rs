@@ -11,6 +11,7 @@ pub mod spelling;
 pub mod spreadsheet;
 pub mod text;
 pub mod time;
+pub mod timeouts;
 pub mod token_bucket;
 pub mod wheel;
 pub mod zone;

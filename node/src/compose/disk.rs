@@ -223,6 +223,7 @@ fn shards_config(config: &Config, me: &LocalIdentity, boot: Boot) -> ClusterConf
     let cluster = &config.cluster;
     let mut settings = ClusterConfig::new(me.node, me.shards);
     settings.boot = Some(boot);
+    settings.timeout_scale = cluster.timeout_scale;
     settings.heartbeat = cluster.heartbeat;
     settings.election_min = cluster.election_min;
     settings.election_max = cluster.election_max;

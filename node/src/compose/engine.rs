@@ -55,7 +55,8 @@ impl Engine {
         let history =
             LocalHistory::start(config.history.clone(), &config.node.data_dir, &fleet, clock)
                 .map_err(StartError::History)?;
-        let (router, rounds) = FleetRouter::start(fleet, cluster.fleet_peers(), Timing::default());
+        let timing = Timing::default().scaled(config.cluster.timeout_scale);
+        let (router, rounds) = FleetRouter::start(fleet, cluster.fleet_peers(), timing);
         let shards = disk.shards.shards();
         let media = LocalMedia::start(
             settings::media(config),

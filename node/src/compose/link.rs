@@ -76,6 +76,7 @@ impl Link {
             credentials(&identity)?,
         );
         settings.work = Some(work);
+        settings.timeout_scale = config.cluster.timeout_scale;
         settings.election_timeout = config.cluster.election_max;
         settings.seeds.clone_from(&link.seeds);
         // Wait until the advertised name resolves before binding, so that no peer connects to a
@@ -92,7 +93,7 @@ impl Link {
             seeds: link.seeds.clone(),
             keys: gossip_keys(&identity)?,
             cluster_id,
-            settings: gossip::Settings::default(),
+            settings: gossip::Settings::default().scaled(config.cluster.timeout_scale),
         })
         .await?;
         profile

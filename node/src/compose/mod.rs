@@ -11,6 +11,7 @@ mod endpoints;
 mod engine;
 mod error;
 mod health;
+mod lease_guard;
 mod link;
 mod open_files;
 mod process;
@@ -296,6 +297,7 @@ async fn open_disk_and_join(
         let cluster = Cluster::standalone(me, &disk, &(Arc::clone(clock) as Arc<dyn Clock>))?;
         return Ok((disk, cluster, None));
     };
+    lease_guard::wait(&config.node.data_dir, config.cluster.election_max).await?;
     let raft_runtime = RaftRuntime::start().map_err(StartError::Runtime)?;
     let work = Handle::current();
     let link = raft_runtime

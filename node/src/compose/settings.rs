@@ -1,5 +1,6 @@
 //! Derives the settings of each component from the configuration.
 
+use umbel_actors::Timing;
 use umbel_core::{configurations::ConfigDelivery, device, ids::NodeId};
 use umbel_mqtt::broker;
 use umbel_services::{
@@ -135,7 +136,14 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
     rules.shadow.document_bytes = config.shadows.max_document_size;
     rules.shadow.depth = config.shadows.max_depth;
     rules.configuration = delivery_settings(config);
+    let (timeout_scale, defaults) = (
+        config.cluster.timeout_scale,
+        umbel_actors::Config::default(),
+    );
     umbel_actors::Config {
+        timeout_scale,
+        resync_within: timeout_scale.apply(defaults.resync_within),
+        connect_within: Timing::default().scaled(timeout_scale).deadline * 3 / 4,
         configurations_per_second: config.configurations.devices_per_second,
         sleep_after: config.actors.sleep_after.unwrap_or_default(),
         awake_max: config.actors.awake_max,
@@ -143,13 +151,14 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
         named_shadows_max: config.quotas.named_shadows,
         audit_kept: config.audit.keep,
         rules,
-        ..Default::default()
+        ..defaults
     }
 }
 
 pub(super) fn broker(config: &Config) -> broker::Config {
     let mqtt = &config.mqtt;
     broker::Config {
+        timeout_scale: config.cluster.timeout_scale,
         session_expiry_max: mqtt.session_expiry_max,
         keep_alive_max: mqtt.keep_alive_max,
         receive_maximum: mqtt.receive_maximum,

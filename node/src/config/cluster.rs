@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use umbel_cluster::meta::BootstrapConfig;
-use umbel_core::cluster::Secret;
+use umbel_core::{cluster::Secret, timeouts::TimeoutScale};
 
 use super::{
     ConfigError, events,
@@ -32,6 +32,8 @@ pub struct Cluster {
     pub zone: String,
     /// The address to which other nodes redirect clients for this node.
     pub gateway_address: Option<String>,
+    /// Derived from `cluster.round_trip_max`. The election timeouts below include it.
+    pub timeout_scale: TimeoutScale,
     /// The Raft heartbeat interval.
     pub heartbeat: Duration,
     /// Shortest election timeout.
@@ -95,6 +97,16 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
     if let Some(address) = &raw.gateway_address {
         check_host_and_port("cluster.gateway_address", address)?;
     }
+    let timeout_scale = timeout_scale(raw)?;
+    let defaults = raw::Cluster::default();
+    // On a fast network, election timeouts may be shorter than their defaults.
+    let at_least = |set: Duration, default| {
+        if timeout_scale == TimeoutScale::default() {
+            set
+        } else {
+            set.max(timeout_scale.apply(default))
+        }
+    };
     Ok(Cluster {
         shards: positive("cluster.shards", raw.shards)?,
         link,
@@ -102,12 +114,24 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
         zone: raw.zone.clone(),
         gateway_address: raw.gateway_address.clone(),
         heartbeat,
-        election_min: min,
-        election_max: max,
+        timeout_scale,
+        election_min: at_least(min, defaults.election_min.0),
+        election_max: at_least(max, defaults.election_max.0),
         snapshot_entries: positive("cluster.snapshot_entries", raw.snapshot_entries)?,
         snapshot_bytes: positive("cluster.snapshot_bytes", raw.snapshot_bytes.0)?,
         transfers_max: positive("cluster.transfers_max", raw.transfers_max)?,
         leaderless_max: positive("cluster.leaderless_max", raw.leaderless_max.0)?,
+    })
+}
+
+fn timeout_scale(raw: &raw::Cluster) -> Result<TimeoutScale, ConfigError> {
+    TimeoutScale::for_round_trip(raw.round_trip_max.0).ok_or_else(|| {
+        let why = format!(
+            "`{}` exceeds {}ms: connect such a location as an edge site",
+            raw.round_trip_max,
+            TimeoutScale::MAX_MS
+        );
+        invalid_value("cluster.round_trip_max", why)
     })
 }
 
@@ -317,6 +341,7 @@ mod tests {
             ("bind = \"10.0.0.1:1\"\nroles = []", "cluster.roles"),
             ("gateway_address = \"here\"", "cluster.gateway_address"),
             ("heartbeat = \"300ms\"", "cluster.election_min"),
+            ("round_trip_max = \"2s\"", "cluster.round_trip_max"),
             ("shards = 0", "cluster.shards"),
         ] {
             let refused = read(text).expect_err(text);

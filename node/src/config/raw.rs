@@ -124,6 +124,9 @@ section!(
         roles: Vec<NodeRole> = vec![NodeRole::Voter, NodeRole::Shards, NodeRole::Gateway],
         /// `host:port` to which other nodes redirect clients to reach this node (MQTT 5 server reference).
         gateway_address: Option<String> = None,
+        /// Longest expected round-trip time between nodes, at most `1s`. A value above the default
+        /// [extends the timeouts between nodes](cluster.md#slow-networks), including the election timeouts.
+        round_trip_max: Span = Span(std::time::Duration::from_millis(200)),
         /// Interval of a shard owner's Raft heartbeats.
         heartbeat: Span = Span(std::time::Duration::from_millis(150)),
         /// Minimum election timeout. After a silent owner's lease expires, an election starts after a random time between this

@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use thiserror::Error;
 use tokio::runtime::Handle;
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, timeouts::TimeoutScale};
 use umbel_storage::nodes::Boot;
 
 use super::super::{
@@ -27,6 +27,8 @@ pub struct TcpConfig {
     pub software: String,
     pub limits: Limits,
     pub timing: Timing,
+    /// Applies to `timing`, to connects and to requests.
+    pub timeout_scale: TimeoutScale,
     /// Time for which local groups withhold votes after hearing from a leader. Advertised to peers.
     pub election_timeout: Duration,
     /// Timeout for TLS and the hello exchange, sized for a fully loaded machine.
@@ -54,6 +56,7 @@ impl TcpConfig {
             software: env!("CARGO_PKG_VERSION").to_owned(),
             limits: Limits::default(),
             timing: Timing::default(),
+            timeout_scale: TimeoutScale::default(),
             election_timeout: ELECTION_TIMEOUT,
             handshake: Duration::from_secs(5),
             work: None,

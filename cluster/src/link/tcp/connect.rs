@@ -106,7 +106,8 @@ async fn connect_any(
 ) -> Result<Established, DialError> {
     let mut told: Option<DialError> = None;
     for socket in sockets {
-        let failure = match timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await {
+        let within = shared.timeout_scale.apply(CONNECT_TIMEOUT);
+        let failure = match timeout(within, TcpStream::connect(socket)).await {
             Ok(Ok(stream)) => match handshake_with_timeout(shared, peer, lane, stream).await {
                 Ok(established) => return Ok(established),
                 Err(failure) => failure,

@@ -104,7 +104,8 @@ async fn resolve(seeds: &[String]) -> BTreeSet<SocketAddr> {
 /// Identifies the node at `socket` from its certificate.
 async fn identify_node(shared: &Shared, socket: SocketAddr) -> std::io::Result<NodeId> {
     let other = |why: String| std::io::Error::new(ErrorKind::InvalidData, why);
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(socket)).await??;
+    let within = shared.timeout_scale.apply(CONNECT_TIMEOUT);
+    let stream = timeout(within, TcpStream::connect(socket)).await??;
     let name =
         tls::role_server_name(&shared.cluster_id).ok_or_else(|| other("no name".to_owned()))?;
     let connector = TlsConnector::from(Arc::clone(&shared.tls_configs().seek));

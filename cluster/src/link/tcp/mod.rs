@@ -37,7 +37,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{net::TcpListener, sync::watch, time::timeout};
-use umbel_core::{cluster::Release, ids::NodeId};
+use umbel_core::{cluster::Release, ids::NodeId, timeouts::TimeoutScale};
 use umbel_storage::{PeerError, nodes::Peer};
 
 pub use self::config::{LinkError, TcpConfig};
@@ -218,6 +218,11 @@ impl Transport for TcpTransport {
         body: Bytes,
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        let within = if service == Service::Fleet {
+            within
+        } else {
+            self.timeout_scale().apply(within)
+        };
         let queued = super::check_body_size(&self.shared.limits, to, &body)
             .and_then(|()| self.shared.remote(to)?.conn(Lane::for_service(service)))
             .and_then(|conn| {
@@ -243,6 +248,10 @@ impl Transport for TcpTransport {
     fn election_timeout(&self, of: NodeId) -> Duration {
         let said = self.shared.election_timeouts.read().get(&of).copied();
         said.unwrap_or(ELECTION_TIMEOUT)
+    }
+
+    fn timeout_scale(&self) -> TimeoutScale {
+        self.shared.timeout_scale
     }
 
     fn local_health(&self) -> &LocalHealth {

@@ -15,7 +15,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use tracing::warn;
-use umbel_core::{cluster::Release, ids::NodeId};
+use umbel_core::{cluster::Release, ids::NodeId, timeouts::TimeoutScale};
 use umbel_storage::{
     PeerError,
     nodes::{Boot, Peer, Reachability},
@@ -55,6 +55,7 @@ pub(super) struct Shared {
     pub(super) versions: Versions,
     pub(super) limits: Limits,
     pub(super) timing: Timing,
+    pub(super) timeout_scale: TimeoutScale,
     pub(super) local_health: LocalHealth,
     pub(super) election_timeout: Duration,
     /// Fast failure detection is enabled for all peers.
@@ -106,7 +107,8 @@ impl Shared {
             software: config.software,
             versions,
             limits: config.limits,
-            timing: config.timing,
+            timing: config.timing.scaled(config.timeout_scale),
+            timeout_scale: config.timeout_scale,
             local_health: LocalHealth::default(),
             election_timeout: config.election_timeout,
             is_watchful: AtomicBool::new(true),
@@ -193,7 +195,7 @@ impl Shared {
                 node = node.0,
                 theirs_ms = timeout.as_millis(),
                 ours_ms = self.election_timeout.as_millis(),
-                "`cluster.election_max` differs between nodes, and the shortest value limits leases: set the same value on all nodes"
+                "`cluster.election_max` differs between nodes, and the shortest value limits leases: use the same value and the same `cluster.round_trip_max` on all nodes"
             );
         }
     }

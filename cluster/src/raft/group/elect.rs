@@ -376,7 +376,7 @@ impl Group {
         let before = others
             .filter(|voter| place(**voter) < place(self.node))
             .count();
-        let step = self.config.heartbeat;
+        let step = self.config.timeout_scale.apply(self.config.heartbeat);
         step.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX))
     }
 

@@ -285,7 +285,7 @@ impl Group {
         &self,
         change: ChangeMembers<u64, EmptyNode>,
     ) -> Result<(), ChangeError> {
-        let within = self.config.changes.step;
+        let within = self.config.timeout_scale.apply(self.config.changes.step);
         crash::point("members.before");
         let changing = self.raft.change_membership(change, true);
         let outcome: Result<ClientWriteResponse<Types>, _> = timeout(within, changing)

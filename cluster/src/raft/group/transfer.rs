@@ -134,7 +134,11 @@ impl Group {
         if !mux.is_connected(to) {
             return Err(ChangeError::Unreachable(to));
         }
-        let deadline = Instant::now() + self.config.changes.transfer;
+        let deadline = Instant::now()
+            + self
+                .config
+                .timeout_scale
+                .apply(self.config.changes.transfer);
         // Keep serving while the target is still far behind.
         self.wait_caught_up(&[to], self.config.changes.lag_entries, deadline)
             .await?;

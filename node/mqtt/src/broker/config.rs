@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use umbel_core::{message::Qos, topic};
+use umbel_core::{message::Qos, timeouts::TimeoutScale, topic};
 
 use super::delivery::QueueLimits;
 
@@ -51,6 +51,8 @@ pub struct Config {
     pub delta_on_subscribe: bool,
     /// Delay for batching the deletion of acknowledged rows.
     pub delete_delay: Duration,
+    /// Applies to waits for other nodes. The transport scales single requests.
+    pub timeout_scale: TimeoutScale,
 }
 
 impl Default for Config {
@@ -82,6 +84,7 @@ impl Default for Config {
             subscription_events: true,
             delta_on_subscribe: false,
             delete_delay: Duration::from_millis(20),
+            timeout_scale: TimeoutScale::default(),
         }
     }
 }

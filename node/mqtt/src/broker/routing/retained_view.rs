@@ -62,7 +62,7 @@ impl Routing {
         after: Option<&str>,
         limit: usize,
     ) -> Result<RetainedPage, RetainedUnavailable> {
-        let until = Instant::now() + OWNER_TIMEOUT;
+        let until = Instant::now() + self.common.config.timeout_scale.apply(OWNER_TIMEOUT);
         let mut changes = self.common.nodes.changes();
         let mut found = Vec::new();
         // The smallest cursor. Results beyond it are incomplete.

@@ -63,7 +63,8 @@ impl Connections {
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
     ) -> Result<(), AttachError> {
-        let deadline = Instant::now() + FIRST_ATTACH_TIMEOUT;
+        let deadline =
+            Instant::now() + self.common.config.timeout_scale.apply(FIRST_ATTACH_TIMEOUT);
         let mut retries = 0;
         loop {
             let pause = BACKOFF.delay(retries, 0);

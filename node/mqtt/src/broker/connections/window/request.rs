@@ -105,7 +105,8 @@ impl Connections {
         asked: &[NewSubscription],
     ) -> (FilterResults, Pending) {
         let wanted: Vec<_> = asked.iter().map(SubscriptionRequest::from).collect();
-        self.request_filter_results(window, epoch, RETRY_TIMEOUT, |speaker| {
+        let within = self.common.config.timeout_scale.apply(RETRY_TIMEOUT);
+        self.request_filter_results(window, epoch, within, |speaker| {
             SessionRequest::Subscribe(speaker, wanted)
         })
     }

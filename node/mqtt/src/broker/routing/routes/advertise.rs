@@ -136,6 +136,7 @@ impl Routing {
             return Pending::Ready(Outcome::Done);
         }
         let nodes = Arc::clone(&self.common.nodes);
+        let within = self.common.config.timeout_scale.apply(PROPAGATION_TIMEOUT);
         let mut heard = self.routes.heard.subscribe();
         start(Box::pin(async move {
             let mut changes = nodes.changes();
@@ -147,7 +148,7 @@ impl Routing {
                     }
                 }
             };
-            if time::timeout(PROPAGATION_TIMEOUT, waiting).await.is_err() {
+            if time::timeout(within, waiting).await.is_err() {
                 tracing::debug!("timed out announcing a subscription to a node");
             }
             Outcome::Done
