@@ -104,6 +104,17 @@ pub struct SnapshotConfig {
     pub retry: Duration,
 }
 
+impl SnapshotConfig {
+    /// Whether a log of this length should be replaced, given the size of the last snapshot.
+    ///
+    /// A snapshot rewrites the whole shard. With fixed thresholds, the cost of filling a shard would
+    /// be quadratic. They therefore grow until the log may reach a quarter of the snapshot.
+    pub(crate) fn is_due(&self, entries: u64, bytes: u64, snapshot_bytes: u64) -> bool {
+        let factor = (snapshot_bytes / 4 / self.bytes.max(1)).max(1);
+        entries / factor >= self.entries || bytes / factor >= self.bytes
+    }
+}
+
 impl Config {
     pub(crate) const fn identity(&self) -> Identity {
         Identity {
@@ -210,5 +221,24 @@ impl Default for MembershipPolicy {
             step: Duration::from_secs(5),
             transfer: Duration::from_secs(2),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_snapshots_of_a_growing_shard_write_a_small_multiple_of_its_size() {
+        let policy = SnapshotConfig::default();
+        let (mut snapshot, mut written) = (0, 0);
+        for size in (1..=1_024_u64).map(|mib| mib << 20) {
+            if policy.is_due(1, size - snapshot, snapshot) {
+                snapshot = size;
+                written += size;
+            }
+        }
+        assert!(snapshot >= 768 << 20, "{snapshot}");
+        assert!(written < 7 << 30, "{written}");
     }
 }

@@ -221,21 +221,22 @@ impl MaintenanceTask {
         for shard in self.hosted.all().values() {
             let Some(group) = shard.group() else { continue };
             let wanted = asked.contains(&GroupId(u64::from(shard.id.0)));
-            if self.is_due(shard.id, &group, wanted) {
+            if self.is_due(shard.id, &group, wanted).await {
                 self.take_snapshot(shard.id, &group, wanted).await;
             }
         }
     }
 
-    fn is_due(&self, shard: ShardId, group: &Group, wanted: bool) -> bool {
+    async fn is_due(&self, shard: ShardId, group: &Group, wanted: bool) -> bool {
         let policy = self.parts.config.snapshots;
         let progress = group.progress();
         let fresh_entries = progress
             .applied
             .saturating_sub(progress.snapshot.unwrap_or(0));
-        let due = fresh_entries >= policy.entries
-            || progress.fresh_bytes >= policy.bytes
-            || (wanted && fresh_entries > policy.tail_entries);
+        let is_due_at = |size| policy.is_due(fresh_entries, progress.fresh_bytes, size);
+        // The size is read from the disk only if it can change the result.
+        let due = (wanted && fresh_entries > policy.tail_entries)
+            || (is_due_at(0) && is_due_at(group.snapshot_bytes().await));
         due && !group.is_quarantined()
             && self
                 .retry_at

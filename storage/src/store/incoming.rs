@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use umbel_core::ids::ShardId;
 
-use super::snapshots::to_state_error;
+use super::snapshots::{SYNC_BYTES, to_state_error};
 use crate::{
     crash,
     permissions::FILE_MODE,
@@ -84,7 +84,15 @@ impl Incoming {
             return Err(to_state_error(error));
         }
         crash::point("snapshot.piece.after");
-        Ok(offset + bytes.len() as u64)
+        let end = offset + bytes.len() as u64;
+        if end / SYNC_BYTES > offset / SYNC_BYTES
+            && let Err(error) = file.sync_data()
+        {
+            // The kernel reports a failed sync only once, so the transfer must not resume.
+            remove(&path)?;
+            return Err(to_state_error(error));
+        }
+        Ok(end)
     }
 
     /// Checks all bytes and makes them durable.

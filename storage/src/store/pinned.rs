@@ -3,7 +3,7 @@
 //! The snapshot reads the rows in key order. Until it has passed a key, an apply saves the value that it overwrites there. The saved
 //! values are at most the unread part of the shard, and at most what is changed during the snapshot.
 
-use std::{collections::BTreeMap, io::Write};
+use std::{collections::BTreeMap, fs::File, io::BufWriter};
 
 use parking_lot::MutexGuard;
 use umbel_core::ids::ShardId;
@@ -11,7 +11,7 @@ use umbel_core::ids::ShardId;
 use super::{
     StateStore,
     rows::{PROGRESS_TABLE, Row, RowError, row_key, split},
-    snapshots::to_state_error,
+    snapshots::{SYNC_BYTES, to_state_error},
 };
 use crate::{
     snapshot::{self, Snapshot},
@@ -91,10 +91,11 @@ impl StateStore {
         &self,
         id: ShardId,
         mark: &AppliedMark,
-        out: impl Write,
+        out: &mut BufWriter<File>,
     ) -> Result<(), StateError> {
+        let file = out.get_ref().try_clone().map_err(to_state_error)?;
         let mut writer = snapshot::Writer::begin(out, id, mark).map_err(to_state_error)?;
-        let mut is_last = false;
+        let (mut is_last, mut unsynced) = (false, 0);
         while !is_last {
             let mut applied = self.intact_shard(id)?.applied.lock();
             let page = self.with_rows(id, |rows| {
@@ -109,6 +110,11 @@ impl StateStore {
             for (key, value) in &page {
                 let (table, row) = split(key);
                 writer.row(table, row, value).map_err(to_state_error)?;
+                unsynced += (key.len() + value.len()) as u64;
+            }
+            if unsynced >= SYNC_BYTES {
+                file.sync_data().map_err(to_state_error)?;
+                unsynced = 0;
             }
         }
         let (_, digest) = writer.finish().map_err(to_state_error)?;

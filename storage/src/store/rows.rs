@@ -39,6 +39,11 @@ const PREFIX_BYTES: usize = 3;
 /// not guarantee durability.
 const BACKGROUND_MS: u64 = 3_000;
 
+/// Bytes read for each access that sled's cache must count. See [`Rows::charge_cache`].
+const BYTES_PER_ACCESS: usize = 1 << 10;
+/// Accesses after which a partition of sled's cache evicts pages.
+const ACCESSES_PER_EVICTION: usize = 64;
+
 /// Scratch tree of at most 64 MiB, used to exhaust the free space inside sled's file.
 const FILLER: &[u8] = b"filler";
 const FILLER_BYTES: usize = 4 << 10;
@@ -202,7 +207,20 @@ impl Rows {
         let Some(sealed) = self.db()?.get(row_key)? else {
             return Ok(None);
         };
+        self.charge_cache(row_key, sealed.len())?;
         Ok(Some(verify_row(row_key, &sealed)?.to_vec()))
+    }
+
+    /// Makes sled evict pages in proportion to the bytes read.
+    ///
+    /// Each of the 256 partitions of sled's cache checks its capacity only on every 64th access,
+    /// and a scan accesses each page once. A scan would thus keep 16,384 pages in memory, which is a
+    /// gigabyte of large events.
+    fn charge_cache(&self, row_key: &[u8], bytes: usize) -> Result<(), RowError> {
+        for _ in 0..(bytes / BYTES_PER_ACCESS).min(ACCESSES_PER_EVICTION) {
+            self.db()?.contains_key(row_key)?;
+        }
+        Ok(())
     }
 
     pub(super) fn put(&self, row_key: &[u8], value: &[u8]) -> Result<(), RowError> {
@@ -230,6 +248,7 @@ impl Rows {
         let mut rows = Vec::new();
         for row in self.range(prefix, after)?.take(limit) {
             let (key, sealed) = row?;
+            self.charge_cache(&key, sealed.len())?;
             let value = verify_row(&key, &sealed)?.to_vec();
             rows.push((key.to_vec(), value));
         }

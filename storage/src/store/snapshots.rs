@@ -16,6 +16,10 @@ use crate::{
     state::{AppliedMark, StateError},
 };
 
+/// Bytes of a snapshot between two syncs. One sync of a whole large file would keep the disk busy
+/// for seconds, and the Raft log of all shards would wait for it.
+pub(super) const SYNC_BYTES: u64 = 8 << 20;
+
 /// The directory of the snapshots.
 #[derive(Debug)]
 pub(super) struct Snapshots {

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{sync::oneshot, task::spawn_blocking, time::timeout};
 use umbel_storage::{crash, log::Meta, snapshot::Snapshot};
 
 use super::{Group, stopped};
@@ -51,6 +51,13 @@ impl Group {
             Some(tail) => self.purge_keeping(tail).await,
             None => Ok(()),
         }
+    }
+
+    /// Size of the latest snapshot. Zero if there is none, or if it is unreadable.
+    pub(crate) async fn snapshot_bytes(&self) -> u64 {
+        let latest = self.machine.latest_snapshot();
+        let size = spawn_blocking(move || Some(latest?.source().ok()?.length()));
+        size.await.ok().flatten().unwrap_or(0)
     }
 
     /// Number of entries to keep, if below openraft's own setting.
