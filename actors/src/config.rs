@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use umbel_core::{device::Rules, events, ids::ClientId, timeouts::TimeoutScale};
 
-use crate::bookkeeping::restart_policy::RestartPolicy;
+use crate::{LoadShedder, bookkeeping::restart_policy::RestartPolicy};
 
 /// A hook that runs before a device's actor decides. Tests make it panic; production has none.
 pub type FailPoint = Arc<dyn Fn(&ClientId) + Send + Sync>;
@@ -41,6 +41,7 @@ pub struct Config {
     pub connect_within: Duration,
     /// Applies to the timeouts and latency targets that are not fields of this struct.
     pub timeout_scale: TimeoutScale,
+    pub shedder: LoadShedder,
     /// Domain rules: grace period, admission and shadow limits.
     pub rules: Rules,
     /// Maximum number of devices whose last heartbeat payload is kept. Each takes up to 2 KB,
@@ -74,6 +75,7 @@ impl Default for Config {
             resync_within: Duration::from_secs(5),
             connect_within: Duration::from_millis(1_500),
             timeout_scale: TimeoutScale::default(),
+            shedder: LoadShedder::default(),
             rules: Rules::default(),
             last_words_max: 500_000,
             audit_kept: Duration::from_hours(400 * 24),

@@ -41,6 +41,7 @@ mod kv;
 pub mod lists;
 pub mod metrics;
 mod model;
+mod overload;
 pub mod ports;
 mod profiles;
 mod records;
@@ -82,6 +83,7 @@ pub use model::{
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
+pub use overload::LoadShedder;
 pub use profiles::Committed;
 pub use rollouts::client::{Executions, RolloutProgress};
 pub use router::{FleetRouter, Superseded, Timing};

@@ -7,6 +7,7 @@ use metrics::{
     gauge, histogram,
 };
 use umbel_core::{
+    overload::Load,
     quota::Quota,
     shadow::{Reply, Verb},
 };
@@ -150,6 +151,7 @@ fn describe_sites() {
 /// Registers the metric descriptions.
 pub fn describe() {
     describe_quotas();
+    describe_load_shedding();
     describe_streams();
     describe_sites();
     crate::tasks::status::describe();
@@ -418,4 +420,22 @@ fn describe_quotas() {
 /// Counts a rejection by a quota.
 pub fn quota_exceeded(quota: Quota) {
     metrics::counter!(QUOTA_EXCEEDED, "quota" => quota.key()).increment(1);
+}
+
+/// Load shed near the memory limit, by `load`.
+pub const LOAD_SHED: &str = "umbel_memory_shed_total";
+
+fn describe_load_shedding() {
+    describe_counter!(
+        LOAD_SHED,
+        "Requests, messages and connections rejected, delayed or closed near the memory limit"
+    );
+    for load in Load::ALL {
+        metrics::counter!(LOAD_SHED, "load" => load.label()).increment(0);
+    }
+}
+
+/// Counts one request, message or connection that was shed.
+pub fn load_shed(load: Load) {
+    metrics::counter!(LOAD_SHED, "load" => load.label()).increment(1);
 }

@@ -20,6 +20,7 @@ pub mod events;
 pub mod groups;
 pub mod index;
 pub mod lists;
+pub mod overload;
 pub mod payload;
 pub mod placement;
 pub mod policy;

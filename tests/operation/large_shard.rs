@@ -5,6 +5,11 @@ use std::fs;
 use umbel_tests::{ConfiguredNode, eventually};
 
 const CONFIG: &str = r#"
+[[listener]]
+name = "mqtt"
+kind = "tcp"
+bind = "127.0.0.1:0"
+identity = "anonymous"
 [cluster]
 shards = 1
 snapshot_bytes = "120MiB"

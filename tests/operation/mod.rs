@@ -36,6 +36,7 @@ mod management;
 mod notifications;
 mod observability;
 mod openapi;
+mod overload;
 mod package;
 mod pending_delta;
 mod preflight;

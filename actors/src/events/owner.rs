@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use umbel_core::events::Event;
+use umbel_core::{events::Event, overload::Load};
 
 use super::{
     queries,
@@ -31,6 +31,9 @@ pub(super) async fn handle_shard_request(
     let writer = Writer::acquire(shard);
     Ok(match request {
         EventOperation::Write(device, parts) => {
+            if fleet.common.config.shedder.rejects(Load::Requests) {
+                return Err(Refused::Overloaded);
+            }
             EventResponse::Written(writer.await?.write(&device, parts).await?)
         },
         EventOperation::Delete(numbers) => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, overload::Load};
 
 use super::{FleetRequest, FleetResponse, Rpc as _};
 use crate::{fleet::LocalFleet, model::Refused, ports::BoxFuture, shard::Shard};
@@ -28,6 +28,7 @@ pub(crate) fn serve(
             None => Ok(()),
         };
         let handled = match readiness {
+            Ok(()) if is_shed(fleet, from, &request) => Err(Refused::Overloaded),
             Ok(()) => request.handle(fleet, from).await,
             Err(why) => Err(why),
         };
@@ -39,6 +40,14 @@ pub(crate) fn serve(
             Err(why) => FleetResponse::Refused(why),
         }
     })
+}
+
+/// Other gateways do not know that this node is short of memory. Local requests were admitted by
+/// their listener.
+fn is_shed(fleet: &LocalFleet, from: NodeId, request: &FleetRequest) -> bool {
+    matches!(request, FleetRequest::Shadow(_))
+        && from != fleet.common.nodes.me()
+        && fleet.common.config.shedder.rejects(Load::Requests)
 }
 
 /// Waits briefly for a newly acquired shard to load.

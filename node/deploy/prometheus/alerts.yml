@@ -255,6 +255,13 @@ groups:
         annotations:
           summary: 'the disk of {{ $labels.instance }} is slow: other nodes own its shards'
           action: 'look for other load on this disk, or replace it: shards come back after the disk has been healthy for a while'
+      - alert: UmbelSheddingLoad
+        expr: max_over_time(umbel_memory_shedding_stage[1m]) > 0
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: '{{ $labels.instance }} is near its memory limit and sheds load'
+          action: 'add memory or nodes; the node''s log says which load it rejects'
       - alert: UmbelCertificatesNotReloaded
         expr: umbel_tls_reload_failed > 0
         labels: { severity: ticket }

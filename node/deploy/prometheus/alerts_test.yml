@@ -187,6 +187,8 @@ tests:
     input_series:
       - { series: 'umbel_log_disk_slow{instance="a"}', values: '0x30 1x30' }
       - { series: 'umbel_log_disk_slow{instance="b"}', values: '0x60' }
+      - { series: 'umbel_memory_shedding_stage{instance="a"}', values: '0x30 2x30' }
+      - { series: 'umbel_memory_shedding_stage{instance="b"}', values: '0x60' }
       - { series: 'umbel_tls_reload_failed{instance="b"}', values: '0x30 1x30' }
       - { series: 'umbel_log_flush_seconds_bucket{instance="a", le="0.1"}', values: '0+90x60' }
       - { series: 'umbel_log_flush_seconds_bucket{instance="a", le="0.5"}', values: '0+100x60' }
@@ -209,6 +211,13 @@ tests:
             exp_annotations:
               summary: 'the disk of a is slow: other nodes own its shards'
               action: 'look for other load on this disk, or replace it: shards come back after the disk has been healthy for a while'
+      - alertname: UmbelSheddingLoad
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: a is near its memory limit and sheds load
+              action: 'add memory or nodes; the node''s log says which load it rejects'
       - alertname: UmbelCertificatesNotReloaded
         eval_time: 12m
         exp_alerts:

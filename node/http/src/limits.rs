@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use umbel_actors::LoadShedder;
+
 /// Maximum page size of the API.
 pub const PAGE_MAX: usize = 1000;
 /// Default page size.
@@ -28,7 +30,7 @@ pub const HEARTBEAT_BYTES_MAX: usize = 2 * 1024;
 pub const AGENT_CHARS_MAX: usize = 200;
 
 /// Limits of one HTTP listener.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Limits {
     /// Accept only an IP address or `localhost` as the host, except for health and metrics. This
     /// protects an unauthenticated API from DNS rebinding.
@@ -49,6 +51,8 @@ pub struct Limits {
     pub streams_max: usize,
     /// The share of one caller, and the reserves.
     pub quotas: Quotas,
+    /// Rejects requests near the node's memory limit.
+    pub shedder: LoadShedder,
     /// Timeout for the TLS handshake, and then for each request's headers.
     pub header_timeout: Duration,
     /// Timeout for reading a request body.
@@ -72,6 +76,7 @@ impl Default for Limits {
             requests_max: 256,
             streams_max: 128,
             quotas: Quotas::default(),
+            shedder: LoadShedder::default(),
             header_timeout: Duration::from_secs(20),
             body_timeout: Duration::from_secs(10),
             answer_timeout: Duration::from_secs(30),

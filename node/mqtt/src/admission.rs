@@ -7,7 +7,7 @@ use std::{
 };
 
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{device::Kind, time::Tick};
+use umbel_core::{device::Kind, overload::Load, time::Tick};
 
 use crate::{
     authenticate::{AuthError, Authenticator, ConnectedClient, Credentials, Reauthorization},
@@ -176,6 +176,10 @@ impl fmt::Debug for BrokerAdmission {
 
 impl Admission for BrokerAdmission {
     type Session = Session;
+
+    fn sheds_connection(&self) -> bool {
+        self.broker.shedder().rejects(Load::Connections)
+    }
 
     fn open(
         self: Arc<Self>,

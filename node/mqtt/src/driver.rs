@@ -85,6 +85,11 @@ impl From<ConnAck> for ConnectRejection {
 pub trait Admission: Send + Sync + 'static {
     type Session: SessionDriver;
 
+    /// Whether to close a new socket before its handshakes use memory. Called once per socket.
+    fn sheds_connection(&self) -> bool {
+        false
+    }
+
     /// Handles a CONNECT. The CONNACK of a rejection is sent unchanged, unless the rejection is
     /// silent. The server keep-alive in the CONNACK is enforced for every protocol version.
     fn open(

@@ -78,6 +78,7 @@ impl NodeListeners {
         let limits = umbel_http::Limits {
             connections_max: connections.http,
             quotas: config.quotas.http,
+            shedder: backends.services.broker.shedder().clone(),
             faces_prefix: config.events.path_prefix.clone(),
             ..limits
         };
@@ -388,7 +389,8 @@ async fn start_cameras(
         );
     }
     camera_port::metrics::describe();
-    let router = camera_port::router(CameraService::new(Arc::clone(services), settings, ca));
+    let cameras = CameraService::new(Arc::clone(services), settings, ca);
+    let router = camera_port::router(cameras, limits.shedder.clone());
     let tls = tls.camera(is_tls12_only)?;
     serve(bind, router, ListenerRole::Camera, Some(tls), limits)
         .await

@@ -15,7 +15,7 @@ use umbel_services::{
 };
 use umbel_storage::Ledger;
 
-use super::{cluster::Cluster, disk::Disk, error::StartError, settings};
+use super::{cluster::Cluster, disk::Disk, error::StartError, overload, settings};
 use crate::config::Config;
 
 /// Everything that serves devices.
@@ -30,6 +30,7 @@ pub(super) struct Engine {
     rounds: GatewayTasks,
     running: Running,
     _streams: TaskHandle,
+    _load_shedding: [TaskHandle; 2],
 }
 
 impl Engine {
@@ -50,7 +51,7 @@ impl Engine {
         }));
         let outbox = Arc::clone(&broker) as Arc<dyn Outbox>;
         let nodes = Arc::clone(&cluster.nodes);
-        let (settings, time) = (settings::fleet(config), Arc::clone(clock));
+        let (settings, time) = (settings::fleet(config, broker.shedder()), Arc::clone(clock));
         let (fleet, running) = LocalFleet::start(settings, ledger, nodes, outbox, time).await?;
         let history =
             LocalHistory::start(config.history.clone(), &config.node.data_dir, &fleet, clock)
@@ -82,6 +83,7 @@ impl Engine {
         }
         broker.start_maintenance();
         Ok(Self {
+            _load_shedding: overload::start(config.memory, &broker),
             broker,
             router,
             sinks,

@@ -24,7 +24,7 @@ use umbel_storage::{
     store::StateStore,
 };
 
-use super::{disk::Disk, process, readiness::Readiness};
+use super::{disk::Disk, overload, process, readiness::Readiness};
 use crate::{clock::SystemClock, config::Http, warnings};
 
 /// Maximum time that readiness waits for the subscriptions of other nodes.
@@ -100,9 +100,14 @@ impl Health {
 
     pub(super) fn probes(self: &Arc<Self>) -> HealthProbes {
         let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
+        let shedder = self.broker.shedder().clone();
         HealthProbes {
             checks: Box::new(move || checks.checks()),
-            warnings: Box::new(|| warnings::certificate_warnings(SystemClock::start().wall())),
+            warnings: Box::new(move || {
+                let mut all = warnings::certificate_warnings(SystemClock::start().wall());
+                all.extend(overload::warning(&shedder));
+                all
+            }),
             metrics: Box::new(move || metrics.render()),
         }
     }

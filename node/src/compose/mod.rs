@@ -2,6 +2,7 @@
 //! proceeds from storage outward, and shutdown in reverse.
 
 mod bootstrap;
+mod cgroup;
 mod cluster;
 mod disk;
 mod disk_space;
@@ -14,6 +15,7 @@ mod health;
 mod lease_guard;
 mod link;
 mod open_files;
+mod overload;
 mod process;
 mod raft_runtime;
 mod readiness;
@@ -263,7 +265,7 @@ fn start_tasks(
 /// Starts the tasks that read this node's metrics periodically.
 fn start_statistics(config: &Config, health: &Arc<Health>, operations: &ClusterService) {
     sys_topics::start(health, &operations.0.broker, config.mqtt.sys_interval);
-    sampler::start(operations, health.metrics(), &config.node.data_dir);
+    sampler::start(operations, health.metrics(), config);
 }
 
 /// Stops a partially started node after a listener failed to open.
@@ -313,6 +315,7 @@ async fn open_disk_and_join(
 
 fn describe_metrics() {
     process::describe();
+    overload::describe();
     readiness::describe();
     revocations::describe();
     tls::describe();

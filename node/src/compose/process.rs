@@ -1,8 +1,10 @@
 //! Process resource usage, as reported by Linux.
 
-use std::{fs, path::Path, str::FromStr};
+use std::{fs, str::FromStr};
 
 use metrics::{Unit, describe_gauge, gauge};
+
+use super::cgroup::Cgroup;
 
 /// Always 1; the version is its label.
 const BUILD_INFO: &str = "umbel_build_info";
@@ -52,21 +54,24 @@ pub(super) fn resident_bytes() -> Option<u64> {
     field::<u64>("/proc/self/status", "VmRSS:")?.checked_mul(1024)
 }
 
-/// The lowest of the machine's memory and the cgroup v2 limits above the process.
-pub(super) fn memory_limit_bytes() -> Option<u64> {
+/// Resident memory without mapped files, which the kernel can reclaim.
+pub(super) fn anonymous_bytes() -> Option<u64> {
+    field::<u64>("/proc/self/status", "RssAnon:")?.checked_mul(1024)
+}
+
+/// The lowest of the machine's memory, the cgroup limits above the process and the configured limit.
+pub(super) fn memory_limit_bytes(configured: Option<u64>) -> Option<u64> {
     let machine = field::<u64>("/proc/meminfo", "MemTotal:").map(|kib| kib * 1024);
-    let cgroup: String = field("/proc/self/cgroup", "0::").unwrap_or_default();
-    let limit = |group: &Path| field(&format!("/sys/fs/cgroup{}/memory.max", group.display()), "");
-    Path::new(&cgroup)
-        .ancestors()
-        .filter_map(limit)
-        .chain(machine)
-        .min()
+    let cgroup = Cgroup::of_process().and_then(|group| group.lowest_limit());
+    [machine, cgroup, configured].into_iter().flatten().min()
+}
+
+fn field<T: FromStr>(path: &str, name: &str) -> Option<T> {
+    parse_field(&fs::read_to_string(path).ok()?, name)
 }
 
 /// Parses the value on the first line that starts with `name`.
-fn field<T: FromStr>(path: &str, name: &str) -> Option<T> {
-    let text = fs::read_to_string(path).ok()?;
+pub(super) fn parse_field<T: FromStr>(text: &str, name: &str) -> Option<T> {
     let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
     rest.split_whitespace().next()?.parse().ok()
 }

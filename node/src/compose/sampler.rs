@@ -1,7 +1,7 @@
 //! Samples the CPU, memory, disk and message rates of this node, for `GET /api/v1/cluster/usage`.
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, Weak},
     thread::available_parallelism,
     time::{Duration, Instant},
@@ -19,12 +19,14 @@ use umbel_mqtt::broker::metrics::{DELIVERED, DROPPED, PUBLISHED};
 use umbel_services::cluster::{ClusterService, LocalNode, Usage, UsageLog};
 
 use super::{process, sys_topics::sums};
+use crate::config::Config;
 
 /// Samples until the node ends. All nodes sample at the same times, so that their rates can be added.
-pub(super) fn start(operations: &ClusterService, metrics: PrometheusHandle, data_dir: &Path) {
+pub(super) fn start(operations: &ClusterService, metrics: PrometheusHandle, config: &Config) {
     let sampler = Sampler {
         metrics,
-        data_dir: data_dir.to_owned(),
+        data_dir: config.node.data_dir.clone(),
+        memory_limit: config.memory.limit,
         previous: (Instant::now(), [None; 4]),
     };
     let state = (Arc::downgrade(&operations.0), sampler);
@@ -53,6 +55,7 @@ async fn record(node: &Weak<LocalNode>, sampler: &mut Sampler) -> TaskResult {
 struct Sampler {
     metrics: PrometheusHandle,
     data_dir: PathBuf,
+    memory_limit: Option<u64>,
     /// The last result of [`Self::counters`], and its time.
     previous: (Instant, [Option<f64>; 4]),
 }
@@ -85,7 +88,7 @@ impl Sampler {
             cpu_cores_used: cpu,
             cpu_cores: available_parallelism().ok().map(|cores| cores.get() as u64),
             memory_bytes: process::resident_bytes(),
-            memory_total_bytes: process::memory_limit_bytes(),
+            memory_total_bytes: process::memory_limit_bytes(self.memory_limit),
             disk_free_bytes: disk
                 .as_ref()
                 .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),

@@ -11,6 +11,7 @@ mod events;
 mod f2_certificates;
 mod history;
 mod load;
+mod memory;
 mod monitoring;
 mod mqtt;
 mod oidc;
@@ -37,6 +38,7 @@ pub use self::{
     events::DeviceEvents,
     f2_certificates::F2CertificatesConfig,
     load::{LoadedConfig, Origin, load},
+    memory::MemoryConfig,
     mqtt::Mqtt,
     quotas::ResolvedQuotas,
     raw::{Admission, Identity, ListenerKind, LogFormat, NodeRole},

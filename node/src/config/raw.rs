@@ -33,6 +33,7 @@ file! {
     configurations: Configurations,
     audit: Audit,
     quotas: super::quotas::Quotas,
+    memory: super::memory::Memory,
     storage: Storage,
     history: super::history::History,
     events: super::events::Events,

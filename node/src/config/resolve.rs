@@ -58,6 +58,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
             keep: raw.audit.keep.0,
         },
         quotas: super::quotas::resolve(raw)?,
+        memory: super::memory::resolve(&raw.memory)?,
         storage: Storage {
             cache: cache(raw.storage.cache.0)?,
             reserve: raw.storage.reserve.0,

@@ -34,6 +34,7 @@ pub struct Config {
     pub audit: Audit,
     /// Quotas for each device and caller.
     pub quotas: super::ResolvedQuotas,
+    pub memory: super::MemoryConfig,
     pub storage: Storage,
     /// `None` if this node stores no history.
     pub history: Option<umbel_history::Config>,

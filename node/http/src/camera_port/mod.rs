@@ -22,12 +22,13 @@ use axum::{
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
-use umbel_core::quota::Quota;
+use umbel_actors::LoadShedder;
+use umbel_core::{overload::Load, quota::Quota};
 use umbel_services::{access::Shares, cameras::CameraService};
 
 use crate::{
     problem::{Kind, Problem},
-    server::{ListenerRole, layers, requester},
+    server::{ListenerRole, layers, overload, requester},
 };
 
 /// State shared by the handlers.
@@ -35,17 +36,18 @@ struct CameraListener {
     cameras: CameraService,
     uploads: Semaphore,
     shares: Shares,
+    shedder: LoadShedder,
     /// Tickets with an upload in progress on this node.
     in_use: Mutex<BTreeSet<String>>,
 }
 
 /// The routes of the port.
-pub fn router(cameras: CameraService) -> Router {
+pub fn router(cameras: CameraService, shedder: LoadShedder) -> Router {
     let settings = &cameras.settings;
     let port = Arc::new(CameraListener {
         uploads: Semaphore::new(settings.uploads_max.min(Semaphore::MAX_PERMITS)),
         shares: Shares::new(Quota::Requests, settings.requests_per_address),
-
+        shedder,
         in_use: Mutex::default(),
         cameras,
     });
@@ -77,6 +79,9 @@ async fn handle_request(
     let caller = requester::of_connection(&parts, true);
     let run = async {
         match port.shares.wait(&caller).await {
+            Ok(_share) if !method.is_safe() && port.shedder.rejects(Load::Uploads) => {
+                overload::reject(&parts, body).await.into_response()
+            },
             Ok(_share) => next.run(Request::from_parts(parts, body)).await,
             Err(error) => Problem::from(error).into_response(),
         }

@@ -30,7 +30,7 @@ use umbel_core::quota::Quota;
 use umbel_services::access::{Permit, Pool, Requester, Shares};
 
 use super::{
-    ConnectionHandle, ListenerRole,
+    ConnectionHandle, ListenerRole, overload,
     policy::{PolicyTable, RoutePolicy},
     streamed_body,
 };
@@ -161,7 +161,14 @@ impl MiddlewareState {
                 "the Host header must be an IP address or localhost; see `open_to_network` in [http]",
             ));
         }
-        let _slot = self.acquire_slot(&mut parts).await?;
+        let is_tls = matches!(self.role, ListenerRole::SecureApi | ListenerRole::Aws);
+        let caller = parts.extensions.remove::<Requester>();
+        let caller = caller.unwrap_or_else(|| requester::of_connection(&parts, is_tls));
+        let _slot = self.acquire_slot(&mut parts, &caller).await?;
+        let load = overload::load_of(&parts, &caller, self.role).filter(|_| !is_probe);
+        if load.is_some_and(|load| self.limits.shedder.rejects(load)) {
+            return Err(overload::reject(&parts, body).await);
+        }
         let policy = parts.extensions.get::<RoutePolicy>();
         if policy.is_some_and(|policy| policy.streamed_body) {
             return self
@@ -214,22 +221,23 @@ impl MiddlewareState {
     }
 
     /// Acquires a request slot. Probes are exempt, so that a busy node does not appear dead.
-    async fn acquire_slot(&self, parts: &mut Parts) -> Result<Option<Permit>, Problem> {
+    async fn acquire_slot(
+        &self,
+        parts: &mut Parts,
+        caller: &Requester,
+    ) -> Result<Option<Permit>, Problem> {
         if PROBES.contains(&parts.uri.path()) {
             return Ok(None);
         }
-        let is_tls = matches!(self.role, ListenerRole::SecureApi | ListenerRole::Aws);
-        let caller = parts.extensions.remove::<Requester>();
-        let caller = caller.unwrap_or_else(|| requester::of_connection(parts, is_tls));
         if let (Some(seat), Some(name)) = (parts.extensions.get::<ConnectionHandle>(), &caller.name)
         {
             seat.assign(name);
         }
-        let share = self.slots.shares.wait(&caller).await?;
+        let share = self.slots.shares.wait(caller).await?;
         // A change that outlives its connection keeps the share.
         parts.extensions.insert(share.clone());
         parts.extensions.insert(Arc::clone(&self.slots));
-        Ok(Some(self.slots.take_with(share, &caller, 1)?))
+        Ok(Some(self.slots.take_with(share, caller, 1)?))
     }
 
     async fn read_body(&self, parts: &Parts, mut body: Body) -> Result<Bytes, Problem> {

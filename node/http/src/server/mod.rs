@@ -43,6 +43,7 @@ pub(crate) use self::connections::ConnectionHandle;
 
 mod connections;
 pub(crate) mod layers;
+pub(crate) mod overload;
 pub(crate) mod policy;
 mod streamed_body;
 mod write_timeout;

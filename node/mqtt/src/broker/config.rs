@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use umbel_actors::LoadShedder;
 use umbel_core::{message::Qos, timeouts::TimeoutScale, topic};
 
 use super::delivery::QueueLimits;
@@ -53,6 +54,7 @@ pub struct Config {
     pub delete_delay: Duration,
     /// Applies to waits for other nodes. The transport scales single requests.
     pub timeout_scale: TimeoutScale,
+    pub shedder: LoadShedder,
 }
 
 impl Default for Config {
@@ -85,6 +87,7 @@ impl Default for Config {
             delta_on_subscribe: false,
             delete_delay: Duration::from_millis(20),
             timeout_scale: TimeoutScale::default(),
+            shedder: LoadShedder::default(),
         }
     }
 }

@@ -21,7 +21,10 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use umbel_core::backoff::{Backoff, Jitter};
+use umbel_core::{
+    backoff::{Backoff, Jitter},
+    overload::LOW_MEMORY,
+};
 
 use super::{
     coalescing::{COALESCE_DELAY, Coalescing},
@@ -141,6 +144,10 @@ impl<G: Admission> AcceptLoop<G> {
     fn admit(&self, stream: TcpStream, address: SocketAddr) {
         let edge = &self.edge;
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+        if edge.admission.sheds_connection() {
+            edge.record_refusal(Refusal::Busy, address.ip(), &LOW_MEMORY);
+            return;
+        }
         let Ok(permit) = Arc::clone(&edge.connections).try_acquire_owned() else {
             edge.record_refusal(
                 Refusal::ConnectionLimit,

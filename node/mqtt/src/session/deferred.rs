@@ -1,4 +1,5 @@
-//! A PUBLISH that waits until this node's catalog is current. The session reads nothing meanwhile, which keeps the order.
+//! A PUBLISH that waits until this node's catalog is current, or until the node has memory again. The session reads nothing
+//! meanwhile, which keeps the order and pushes back on the client.
 //!
 //! One confirmation covers all packets that the connection had read before the wait. If each waited for its own, a node with slow
 //! renewals would process one message per round trip, and a PINGREQ behind them would time out.
@@ -12,11 +13,14 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 use umbel_actors::ports::BoxFuture;
-use umbel_core::message::Qos;
+use umbel_core::{
+    message::Qos,
+    overload::{LOW_MEMORY, Load},
+};
 
-use super::{Session, retry::RETRY_TIMEOUT};
+use super::{RequestError, Session, retry::RETRY_TIMEOUT};
 use crate::{
-    broker::CatalogLease,
+    broker::{CatalogLease, Connections},
     close::{Close, CloseCause},
     outgoing::Outgoing,
     packet::Publish,
@@ -24,13 +28,17 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-const STALE: &str = "this node cannot confirm that its catalog is current: connect to another node";
+const SHED: RequestError = (ReasonCode::QuotaExceeded, LOW_MEMORY);
+const STALE: RequestError = (
+    ReasonCode::ImplementationSpecificError,
+    "this node cannot confirm that its catalog is current: connect to another node",
+);
 
 pub(super) struct Held {
     /// `None` from the confirmation until the next read.
     publish: Option<Publish>,
     /// Locked only to make the session `Sync`.
-    is_current: parking_lot::Mutex<BoxFuture<'static, bool>>,
+    wait: parking_lot::Mutex<BoxFuture<'static, Result<(), RequestError>>>,
 }
 
 impl fmt::Debug for Held {
@@ -58,15 +66,25 @@ impl Session {
         publish: Publish,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        let is_confirmed = self.held.is_some() && !self.is_holding();
-        let Some(lease) = self.broker.common.expired_lease().filter(|_| !is_confirmed) else {
-            return self.on_publish(publish, out);
-        };
         // MQTT 3.1.1 can reject a message only by closing the connection, so it waits longer.
         let is_patient = !self.speaks_v5() && publish.qos > Qos::AtMostOnce;
+        let is_confirmed = self.held.is_some() && !self.is_holding();
+        let clears_retained = publish.retain && publish.payload.is_empty();
+        let wait: BoxFuture<'static, _> = if !clears_retained
+            && self.broker.config().shedder.rejects(Load::Messages)
+        {
+            if !is_patient {
+                return self.reject_for_now(publish, SHED, out);
+            }
+            Box::pin(wait_for_memory(Arc::clone(&self.broker)))
+        } else if let Some(lease) = self.broker.common.expired_lease().filter(|_| !is_confirmed) {
+            Box::pin(confirm(lease, is_patient))
+        } else {
+            return self.on_publish(publish, out);
+        };
         self.held = Some(Box::new(Held {
             publish: Some(publish),
-            is_current: parking_lot::Mutex::new(Box::pin(confirm(lease, is_patient))),
+            wait: parking_lot::Mutex::new(wait),
         }));
         Ok(())
     }
@@ -81,8 +99,8 @@ impl Session {
             .held
             .as_mut()
             .filter(|held| held.publish.is_some() && !out.is_full());
-        let polled = held.map(|held| held.is_current.get_mut().as_mut().poll(cx));
-        let Some(Poll::Ready(is_current)) = polled else {
+        let polled = held.map(|held| held.wait.get_mut().as_mut().poll(cx));
+        let Some(Poll::Ready(outcome)) = polled else {
             return Ok(());
         };
         let Some(publish) = self.held.as_mut().and_then(|held| held.publish.take()) else {
@@ -90,19 +108,28 @@ impl Session {
         };
         // The connection has to read again, also if there is nothing to answer.
         cx.waker().wake_by_ref();
-        if is_current {
+        let Err(error) = outcome else {
             return self.on_publish(publish, out);
-        }
+        };
         self.held = None;
+        self.reject_for_now(publish, error, out)
+    }
+
+    /// Rejects a message that the client may send again.
+    fn reject_for_now(
+        &mut self,
+        publish: Publish,
+        (reason, detail): RequestError,
+        out: &mut Outgoing,
+    ) -> Result<(), Close> {
         let publish = self.resolve_alias(publish)?;
         if self.is_duplicate(&publish)? {
             return self.acknowledge_duplicate(&publish, out);
         }
-        let reason = ReasonCode::ImplementationSpecificError;
         if self.speaks_v5() {
-            return self.refuse(&publish, (reason, STALE), out);
+            return self.refuse(&publish, (reason, detail), out);
         }
-        self.rejected("publish", reason, &publish.topic, STALE);
+        self.rejected("publish", reason, &publish.topic, detail);
         match publish.qos {
             Qos::AtMostOnce => Ok(()),
             Qos::AtLeastOnce | Qos::ExactlyOnce => Err(Close::with_reason(
@@ -113,13 +140,28 @@ impl Session {
     }
 }
 
-async fn confirm(lease: Arc<dyn CatalogLease>, is_patient: bool) -> bool {
+async fn confirm(lease: Arc<dyn CatalogLease>, is_patient: bool) -> Result<(), RequestError> {
     let since = Instant::now();
     while !lease.confirm().await {
         if !is_patient || since.elapsed() >= RETRY_TIMEOUT {
-            return false;
+            return Err(STALE);
         }
         sleep(POLL_INTERVAL).await;
     }
-    true
+    Ok(())
+}
+
+async fn wait_for_memory(broker: Arc<Connections>) -> Result<(), RequestError> {
+    let since = Instant::now();
+    while broker.config().shedder.is_shedding(Load::Messages) {
+        if since.elapsed() >= RETRY_TIMEOUT {
+            return Err(SHED);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    // The end of any wait counts as a confirmation of the catalog.
+    match broker.common.expired_lease() {
+        Some(lease) => confirm(lease, true).await,
+        None => Ok(()),
+    }
 }

@@ -357,6 +357,9 @@ impl Session {
     }
 
     fn on_eviction(&mut self, eviction: Eviction) -> Close {
+        if eviction == Eviction::LowMemory {
+            return Close::with_reason(ReasonCode::ServerBusy, CloseCause::ServerBusy);
+        }
         let Eviction::Requested {
             reason,
             prevent_will,

@@ -53,7 +53,7 @@ pub struct Usage {
     /// The resident memory of the process.
     #[schema(required)]
     pub memory_bytes: Option<u64>,
-    /// The machine's memory, or the cgroup v2 limit if that is lower.
+    /// The lowest of the machine's memory, the cgroup limit and `memory.limit`.
     #[schema(required)]
     pub memory_total_bytes: Option<u64>,
     /// The available space on the file system of the data folder.

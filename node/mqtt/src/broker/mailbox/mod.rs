@@ -11,6 +11,7 @@
 
 mod capacity;
 mod delivered;
+mod eviction;
 mod reauthorize;
 mod remainder;
 mod state;
@@ -29,7 +30,6 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use umbel_actors::ports::EvictReason;
 use umbel_core::{
     device::Kind,
     ids::{ClientId, SessionEpoch, ShardId, Term},
@@ -41,6 +41,7 @@ use umbel_storage::ProposeError;
 
 pub(crate) use self::{
     delivered::EnqueueResult,
+    eviction::Eviction,
     remainder::{DetachedConnection, EndedSession},
     table::{Locked, Mailboxes},
 };
@@ -60,27 +61,6 @@ pub(crate) struct Options {
     pub(crate) no_local: bool,
     pub(crate) retain_as_published: bool,
     pub(crate) id: Option<NonZeroU32>,
-}
-
-/// The reason for evicting a connection, and the effect on its session.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Eviction {
-    Requested {
-        reason: EvictReason,
-        prevent_will: bool,
-        end_session: bool,
-    },
-    /// This node drains its clients or makes them reconnect.
-    Moved,
-}
-
-impl Eviction {
-    /// A newer connection of the client has taken over.
-    pub(crate) const TAKEN_OVER: Self = Self::Requested {
-        reason: EvictReason::TakenOver,
-        prevent_will: false,
-        end_session: false,
-    };
 }
 
 /// The part of a session that a mailbox represents.

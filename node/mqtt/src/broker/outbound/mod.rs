@@ -367,6 +367,11 @@ impl Outbound {
         (self.waiting.len(), self.waiting_qos0)
     }
 
+    /// The next message to send, if at least `bytes` wait in memory.
+    pub(crate) fn backlog_head(&self, bytes: usize) -> Option<&Delivery> {
+        self.waiting.front().filter(|_| self.waiting_bytes >= bytes)
+    }
+
     /// Returns whether the next sequence number is the only remaining state.
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty()
