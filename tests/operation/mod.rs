@@ -30,7 +30,6 @@ mod history;
 mod history_local;
 mod identity;
 mod keys;
-mod large_shard;
 mod lists;
 mod management;
 mod notifications;

@@ -1,3 +1,5 @@
+use std::fs;
+
 use super::*;
 
 fn put(number: u32, value: u8) -> Write {
@@ -39,4 +41,29 @@ fn a_snapshot_holds_the_rows_of_its_start_while_the_shard_changes() {
     assert_ne!(rows(), before);
     state.restore(&snapshot).unwrap();
     assert_eq!(rows(), before);
+}
+
+/// Unlike the memory of the process, this number does not depend on parallel tests.
+fn bytes_read_by_thread() -> u64 {
+    let text = fs::read_to_string("/proc/thread-self/io").unwrap();
+    text.split_whitespace().nth(1).unwrap().parse().unwrap()
+}
+
+#[test]
+fn g9_a_snapshot_does_not_keep_its_shard_in_memory() {
+    let home = tempfile::tempdir().unwrap();
+    let mut options = StateOptions::new(home.path(), SHARDS);
+    options.cache_bytes = 1 << 20;
+    let store = StateStore::open(&options).unwrap();
+    for index in 0..60_u8 {
+        let event = |n| Write::put(Table::Event, [index, n], vec![n; 8_000]);
+        let events: Vec<_> = (0..100).map(event).collect();
+        store.apply(S, index.into(), b"", &events).unwrap();
+    }
+    let size = store.snapshot(S).unwrap().source().unwrap().length();
+    // Rows that have left the memory must come from the file again.
+    let before = bytes_read_by_thread();
+    store.scan(S, Table::Event, &[], None, usize::MAX).unwrap();
+    let read = bytes_read_by_thread() - before;
+    assert!(read > size / 2, "{read} of {size} bytes");
 }
