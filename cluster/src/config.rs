@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use thiserror::Error;
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, timeouts::TimeoutScale};
 use umbel_storage::Boot;
 
 use crate::{codec, link::ELECTION_TIMEOUT, raft::types::NODE_MAX};
@@ -25,6 +25,8 @@ pub struct Config {
     /// Allowance for clock drift: the owner's lease ends this much earlier than its followers
     /// assume.
     pub lease_margin: Duration,
+    /// Applies to all timeouts except the election timeouts, which are used as given.
+    pub timeout_scale: TimeoutScale,
     pub snapshots: SnapshotConfig,
     pub changes: MembershipPolicy,
     /// The boot number, if [`crate::begin_boot`] was already called.
@@ -102,6 +104,17 @@ pub struct SnapshotConfig {
     pub retry: Duration,
 }
 
+impl SnapshotConfig {
+    /// Whether a log of this length should be replaced, given the size of the last snapshot.
+    ///
+    /// A snapshot rewrites the whole shard. With fixed thresholds, the cost of filling a shard would
+    /// be quadratic. They therefore grow until the log may reach a quarter of the snapshot.
+    pub(crate) fn is_due(&self, entries: u64, bytes: u64, snapshot_bytes: u64) -> bool {
+        let factor = (snapshot_bytes / 4 / self.bytes.max(1)).max(1);
+        entries / factor >= self.entries || bytes / factor >= self.bytes
+    }
+}
+
 impl Config {
     pub(crate) const fn identity(&self) -> Identity {
         Identity {
@@ -120,6 +133,7 @@ impl Config {
             election_min: Duration::from_millis(450),
             election_max: ELECTION_TIMEOUT,
             lease_margin: Duration::from_millis(90),
+            timeout_scale: TimeoutScale::default(),
             snapshots: SnapshotConfig::default(),
             changes: MembershipPolicy::default(),
             boot: None,
@@ -128,7 +142,8 @@ impl Config {
 
     /// Lease duration, measured from the send time of a request that a quorum acknowledged.
     pub(crate) fn lease(&self) -> Duration {
-        self.election_max.saturating_sub(self.lease_margin)
+        self.election_max
+            .saturating_sub(self.timeout_scale.apply(self.lease_margin))
     }
 
     /// Validates the settings that cannot change once groups are running.
@@ -206,5 +221,24 @@ impl Default for MembershipPolicy {
             step: Duration::from_secs(5),
             transfer: Duration::from_secs(2),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_snapshots_of_a_growing_shard_write_a_small_multiple_of_its_size() {
+        let policy = SnapshotConfig::default();
+        let (mut snapshot, mut written) = (0, 0);
+        for size in (1..=1_024_u64).map(|mib| mib << 20) {
+            if policy.is_due(1, size - snapshot, snapshot) {
+                snapshot = size;
+                written += size;
+            }
+        }
+        assert!(snapshot >= 768 << 20, "{snapshot}");
+        assert!(written < 7 << 30, "{written}");
     }
 }

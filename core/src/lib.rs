@@ -20,6 +20,7 @@ pub mod events;
 pub mod groups;
 pub mod index;
 pub mod lists;
+pub mod overload;
 pub mod payload;
 pub mod placement;
 pub mod policy;
@@ -38,5 +39,5 @@ pub mod users;
 
 pub use base::{
     backoff, geo, ids, json, message, quota, shared_map, spelling, spreadsheet, text, time,
-    token_bucket, wheel, zone,
+    timeouts, token_bucket, wheel, zone,
 };

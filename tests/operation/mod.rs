@@ -35,6 +35,7 @@ mod management;
 mod notifications;
 mod observability;
 mod openapi;
+mod overload;
 mod package;
 mod pending_delta;
 mod preflight;

@@ -2,6 +2,7 @@
 //! proceeds from storage outward, and shutdown in reverse.
 
 mod bootstrap;
+mod cgroup;
 mod cluster;
 mod disk;
 mod disk_space;
@@ -11,8 +12,10 @@ mod endpoints;
 mod engine;
 mod error;
 mod health;
+mod lease_guard;
 mod link;
 mod open_files;
+mod overload;
 mod process;
 mod raft_runtime;
 mod readiness;
@@ -263,7 +266,7 @@ fn start_tasks(
 /// Starts the tasks that read this node's metrics periodically.
 fn start_statistics(config: &Config, health: &Arc<Health>, operations: &ClusterService) {
     sys_topics::start(health, &operations.0.broker, config.mqtt.sys_interval);
-    sampler::start(operations, health.metrics(), &config.node.data_dir);
+    sampler::start(operations, health.metrics(), config);
 }
 
 /// Stops a partially started node after a listener failed to open.
@@ -297,6 +300,7 @@ async fn open_disk_and_join(
         let cluster = Cluster::standalone(me, &disk, &(Arc::clone(clock) as Arc<dyn Clock>))?;
         return Ok((disk, cluster, None));
     };
+    lease_guard::wait(&config.node.data_dir, config.cluster.election_max).await?;
     let raft_runtime = RaftRuntime::start().map_err(StartError::Runtime)?;
     let work = Handle::current();
     let link = raft_runtime
@@ -312,6 +316,7 @@ async fn open_disk_and_join(
 
 fn describe_metrics() {
     process::describe();
+    overload::describe();
     readiness::describe();
     revocations::describe();
     tls::describe();

@@ -33,6 +33,7 @@ file! {
     configurations: Configurations,
     audit: Audit,
     quotas: super::quotas::Quotas,
+    memory: super::memory::Memory,
     storage: Storage,
     history: super::history::History,
     events: super::events::Events,
@@ -124,6 +125,9 @@ section!(
         roles: Vec<NodeRole> = vec![NodeRole::Voter, NodeRole::Shards, NodeRole::Gateway],
         /// `host:port` to which other nodes redirect clients to reach this node (MQTT 5 server reference).
         gateway_address: Option<String> = None,
+        /// Longest expected round-trip time between nodes, at most `1s`. A value above the default
+        /// [extends the timeouts between nodes](cluster.md#slow-networks), including the election timeouts.
+        round_trip_max: Span = Span(std::time::Duration::from_millis(200)),
         /// Interval of a shard owner's Raft heartbeats.
         heartbeat: Span = Span(std::time::Duration::from_millis(150)),
         /// Minimum election timeout. After a silent owner's lease expires, an election starts after a random time between this
@@ -134,6 +138,7 @@ section!(
         /// Number of entries in a shard's log that triggers a snapshot.
         snapshot_entries: u64 = 20_000,
         /// Size of a shard's log that triggers a snapshot. It limits how much a restart must replay.
+        /// Both thresholds [grow for a large shard](overload.md#large-shards).
         snapshot_bytes: Size = kib(32 << 10),
         /// Maximum number of shards that move at the same time.
         transfers_max: usize = 4,

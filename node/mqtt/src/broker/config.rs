@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use umbel_core::{message::Qos, topic};
+use umbel_actors::LoadShedder;
+use umbel_core::{message::Qos, timeouts::TimeoutScale, topic};
 
 use super::delivery::QueueLimits;
 
@@ -51,6 +52,9 @@ pub struct Config {
     pub delta_on_subscribe: bool,
     /// Delay for batching the deletion of acknowledged rows.
     pub delete_delay: Duration,
+    /// Applies to waits for other nodes. The transport scales single requests.
+    pub timeout_scale: TimeoutScale,
+    pub shedder: LoadShedder,
 }
 
 impl Default for Config {
@@ -82,6 +86,8 @@ impl Default for Config {
             subscription_events: true,
             delta_on_subscribe: false,
             delete_delay: Duration::from_millis(20),
+            timeout_scale: TimeoutScale::default(),
+            shedder: LoadShedder::default(),
         }
     }
 }
