@@ -177,8 +177,14 @@ impl Queue {
             let limits = *queue.limits.lock();
             if matches!(room, DiskHeadroom::Short | DiskHeadroom::None) {
                 for spool in [&mut *waiting, &mut *dead] {
+                    // A small backlog stays: it was acknowledged, and dropping it frees little space.
+                    let least = segment_bytes(limits.bytes_max);
+                    let (_, backlog_bytes) = spool.waiting();
+                    if backlog_bytes > least {
+                        spool.shrink(least, OverflowPolicy::DropOldest)?;
+                    }
                     let limit = limit(spool, limits.bytes_max, room);
-                    spool.shrink(limit, OverflowPolicy::DropOldest)?;
+                    spool.shrink(limit, OverflowPolicy::DropNewest)?;
                 }
             }
             let first = waiting.read(1, 512)?.records.pop().and_then(Record::decode);

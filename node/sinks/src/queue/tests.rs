@@ -81,9 +81,20 @@ async fn a_spool_shrinks_before_the_disk_reserve_is_reached() {
         "it shrinks: {waiting}, {dropped}"
     );
     *disk.0.lock() = Some(RESERVE - 1);
-    assert_eq!(write(&queue, 1).await, (0, 62));
+    assert_eq!(write(&queue, 1).await, (waiting, dropped + 1));
     *disk.0.lock() = Some(RESERVE * 3);
-    assert_eq!(write(&queue, 3).await, (3, 62));
+    assert_eq!(write(&queue, 3).await, (waiting + 3, dropped + 1));
+}
+
+#[tokio::test]
+async fn a_full_disk_keeps_a_small_acknowledged_backlog() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, queue) = queue(dir.path());
+    assert_eq!(write(&queue, 3).await, (3, 0));
+    *disk.0.lock() = Some(0);
+    assert!(!is_acknowledged(&queue).await);
+    queue.maintain().await;
+    assert_eq!(queue.read(10, 1 << 20).await.unwrap().records.len(), 3);
 }
 
 #[tokio::test]
