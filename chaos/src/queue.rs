@@ -32,6 +32,7 @@ pub(crate) struct Queue {
     seed: u64,
     name: String,
     history: Arc<History>,
+    pause: Duration,
 }
 
 impl Queue {
@@ -44,7 +45,14 @@ impl Queue {
             seed,
             name,
             history,
+            pause: PUBLISH_INTERVAL,
         }
+    }
+
+    /// Sets the minimum pause between two operations.
+    pub(crate) fn paced(mut self, pause: Duration) -> Self {
+        self.pause = self.pause.max(pause);
+        self
     }
 
     /// Opens the reader's session; nothing may be published before.
@@ -88,7 +96,7 @@ impl Queue {
             let ended;
             (number, ended) = up.run(session).await?;
             if ended.is_err() {
-                sleep(PUBLISH_INTERVAL).await;
+                sleep(self.pause).await;
             }
         }
         Ok(())
@@ -113,7 +121,7 @@ impl Queue {
             .await?;
             let port = endpoints.mqtt.port();
             self.history.acknowledged(&self.name, *number, port);
-            sleep(PUBLISH_INTERVAL).await;
+            sleep(self.pause).await;
         }
         Ok(())
     }

@@ -17,6 +17,8 @@ pub(crate) enum RngPurpose {
     Publisher(u16),
     /// Node selection of rollout device `n`. 0 is the operator.
     Rollouts(u16),
+    /// Node selection of data writer `n`.
+    Data(u16),
 }
 
 /// Returns the generator for one purpose.
@@ -28,6 +30,7 @@ pub(crate) fn seeded_rng(seed: u64, concern: RngPurpose) -> StdRng {
         RngPurpose::Caller(n) => 4 << 16 | u64::from(n),
         RngPurpose::Publisher(n) => 3 << 16 | u64::from(n),
         RngPurpose::Rollouts(n) => 5 << 16 | u64::from(n),
+        RngPurpose::Data(n) => 6 << 16 | u64::from(n),
     };
     StdRng::seed_from_u64(seed ^ lane.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }

@@ -1,13 +1,19 @@
 //! Client access to nodes. Each node has a runtime for its sockets, because it may be in its own
 //! network namespace.
 
-use std::{future::Future, sync::Arc};
+use std::{future::Future, sync::Arc, time::Duration};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use futures_util::future::select_all;
 use rand::Rng;
-use tokio::{runtime::Handle, sync::watch};
-use umbel_testbed::Endpoints;
+use serde_json::Value;
+use tokio::{runtime::Handle, sync::watch, time::timeout};
+use umbel_testbed::{
+    Endpoints,
+    http::{self, HttpResponse},
+};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// One node as clients see it.
 #[derive(Clone)]
@@ -106,5 +112,41 @@ impl LiveNode {
         F: Future<Output: Send> + Send + 'static,
     {
         Ok(self.runtime.spawn(work).await?)
+    }
+
+    /// Sends a request to a path below `/api/v1`.
+    pub(crate) async fn request(
+        &self,
+        method: &'static str,
+        path: &str,
+        token: Option<&str>,
+        body: String,
+    ) -> Result<HttpResponse> {
+        let (server, url) = (self.endpoints.http, format!("/api/v1/{path}"));
+        let bearer = token.map(|token| format!("Bearer {token}"));
+        let response = self.run(async move {
+            let mut headers = vec![("content-type", "application/json")];
+            headers.extend(bearer.as_deref().map(|bearer| ("authorization", bearer)));
+            let response = http::request_async(server, method, &url, &headers, body.as_bytes());
+            anyhow::Ok(timeout(REQUEST_TIMEOUT, response).await??)
+        });
+        response.await?.with_context(|| format!("{method} {path}"))
+    }
+
+    /// Like [`Self::request`], but requires a 2xx status and returns the body.
+    pub(crate) async fn request_ok(
+        &self,
+        method: &'static str,
+        path: &str,
+        token: Option<&str>,
+        body: String,
+    ) -> Result<Value> {
+        let response = self.request(method, path, token, body).await?;
+        ensure!(
+            response.status < 300,
+            "{method} {path}: {}",
+            response.text()
+        );
+        Ok(response.json())
     }
 }

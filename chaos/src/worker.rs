@@ -96,6 +96,7 @@ pub(crate) struct Worker {
     last_version: u64,
     /// Index of the connected node.
     node: usize,
+    pause: Duration,
 }
 
 impl Worker {
@@ -110,7 +111,14 @@ impl Worker {
             count: 0,
             last_version: 0,
             node: 0,
+            pause: Duration::ZERO,
         }
+    }
+
+    /// Sets the minimum pause between two operations.
+    pub(crate) fn paced(mut self, pause: Duration) -> Self {
+        self.pause = self.pause.max(pause);
+        self
     }
 
     /// Runs until stopped, then checks that the device is still served.
@@ -188,6 +196,10 @@ impl Worker {
         while !*stop.borrow() {
             let action = self.choose();
             self.step(&mut connection, action).await?;
+            // Even a sleep of zero waits for the next timer tick.
+            if !self.pause.is_zero() {
+                sleep(self.pause).await;
+            }
         }
         Ok(())
     }

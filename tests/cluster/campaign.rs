@@ -32,6 +32,16 @@ fn nothing_acknowledged_is_lost_when_nodes_are_killed_paused_and_restarted() {
     campaign(&["--cycles", "8", "--seed", "11", "--faults", faults]);
 }
 
+/// F1, F27, F28: telemetry, sink records, attachments, catalog changes and audit entries. The seed
+/// selects each fault once.
+#[test]
+#[ignore = "system: a chaos campaign"]
+fn f28_no_kind_of_data_is_lost_in_a_kill_a_rolling_restart_and_a_replacement() {
+    let arguments = "--data --cycles 3 --seed 45 --faults kill-owner,rolling-restart,replace-node \
+        --shards 4 --workers 4 --devices 4 --queues 1 --pause-ms 30 --longest-ms 2000";
+    campaign(&arguments.split(' ').collect::<Vec<_>>());
+}
+
 /// F9, F10. Needs root.
 #[test]
 #[ignore = "system: a chaos campaign"]

@@ -43,6 +43,7 @@ pub(super) struct HttpWorker {
     lane: u64,
     count: u64,
     last_version: u64,
+    pause: Duration,
 }
 
 impl HttpWorker {
@@ -56,7 +57,14 @@ impl HttpWorker {
             lane: 1 << 60 | u64::from(n) << 32,
             count: 0,
             last_version: 0,
+            pause: REQUEST_INTERVAL,
         }
+    }
+
+    /// Sets the minimum pause between two operations.
+    pub(super) fn paced(mut self, pause: Duration) -> Self {
+        self.pause = self.pause.max(pause);
+        self
     }
 
     /// Runs until stopped.
@@ -82,7 +90,7 @@ impl HttpWorker {
             if let Outcome::Ok { version, .. } = outcome {
                 self.last_version = version;
             }
-            sleep(REQUEST_INTERVAL).await;
+            sleep(self.pause).await;
         }
         Ok(())
     }

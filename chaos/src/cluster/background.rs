@@ -56,7 +56,8 @@ pub(super) struct SteadyDevices {
 }
 
 impl SteadyDevices {
-    /// Starts watchers and then devices on every node. Returns when all devices are connected.
+    /// Starts watchers and then devices on every node. Returns when those of the running nodes are
+    /// connected.
     pub(super) async fn start(sites: &NodeHandles, history: &Arc<History>) -> Result<Self> {
         let mut this = Self {
             seen: Arc::default(),
@@ -68,7 +69,7 @@ impl SteadyDevices {
             let (ready, is_ready) = watch::channel(false);
             let id = format!("watcher-{n}");
             this.spawn(site, ready, id, watch_once);
-            all.push(is_ready);
+            all.extend(site.live().map(|_| is_ready));
         }
         for mut ready in all.drain(..) {
             ready.wait_for(|ready| *ready).await?;
@@ -77,7 +78,7 @@ impl SteadyDevices {
             for k in 0..DEVICES_PER_NODE {
                 let (ready, is_ready) = watch::channel(false);
                 this.spawn(site, ready, format!("{PREFIX}{n}-{k}"), send_once);
-                all.push(is_ready);
+                all.extend(site.live().map(|_| is_ready));
             }
         }
         for mut ready in all {

@@ -3,7 +3,7 @@
 use std::{fs, io::ErrorKind};
 
 use anyhow::Result;
-use umbel_testbed::{Disk, http};
+use umbel_testbed::http;
 
 use super::nodes::Nodes;
 use crate::site::NodeHandle;
@@ -56,9 +56,7 @@ impl Nodes {
 
     /// Deletes a node's data, except for its cluster state.
     pub(super) fn wipe(&self, n: usize) -> Result<()> {
-        let folder = self.folder.join(format!("node-{n}"));
-        let data = self.disks.get(n).map_or(&*folder, Disk::path).join("data");
-        for entry in fs::read_dir(data)? {
+        for entry in fs::read_dir(self.data_dir(n))? {
             let path = entry?.path();
             if path.is_dir() && !path.ends_with("cluster") {
                 fs::remove_dir_all(path)?;

@@ -17,6 +17,8 @@ pub(super) struct FaultRecord {
     pub(super) what: String,
     #[serde(skip)]
     pub(super) kind: Kind,
+    /// Indices of the affected nodes.
+    pub(super) victims: Vec<usize>,
     /// Start of the fault.
     pub(super) at: Duration,
     /// End of the fault.
@@ -170,6 +172,7 @@ mod tests {
         let happened = [FaultRecord {
             what: String::new(),
             kind: Kind::KillOwner,
+            victims: vec![0],
             at: ms(100),
             until: ms(695),
             healed: ms(0),

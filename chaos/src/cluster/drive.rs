@@ -26,6 +26,8 @@ use crate::history::History;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum operations between two faults, if they complete in time.
 const OPERATIONS_BETWEEN_FAULTS: usize = 100;
+/// The same with `--pause-ms`, so that a light load does not prolong the campaign.
+const PACED_OPERATIONS_BETWEEN_FAULTS: usize = 20;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The least that a slow disk adds to a sync.
@@ -38,6 +40,7 @@ pub(super) struct FaultInjector {
     pub(super) nodes: Nodes,
     history: Arc<History>,
     heals_within: Duration,
+    operations_between: usize,
     due: ResponseProbe,
     /// The faults injected so far.
     pub(super) happened: Vec<FaultRecord>,
@@ -53,6 +56,10 @@ impl FaultInjector {
             nodes,
             history,
             heals_within: Duration::from_secs(options.heals_within),
+            operations_between: match options.pause_ms {
+                0 => OPERATIONS_BETWEEN_FAULTS,
+                _ => PACED_OPERATIONS_BETWEEN_FAULTS,
+            },
             due: ResponseProbe::new(options.devices, PROBE_TIMEOUT),
             happened: Vec::new(),
             wanted: if options.points.is_empty() {
@@ -91,12 +98,13 @@ impl FaultInjector {
             .iter()
             .filter(|shard| shard.owner.is_some_and(|owner| victims.contains(&owner)))
             .collect();
-        let after = self.nodes.shards(0).await?;
+        let after = self.nodes.shards().await?;
         let is_there = |shard: &&&Shard| after.iter().any(|now| now.is_owned_as(shard));
         let changed = hit.len() - hit.iter().filter(is_there).count();
         self.happened.push(FaultRecord {
             what: format!("{step}: owner {owner}, victims {victims:?}"),
             kind: step.kind,
+            victims,
             at,
             until,
             healed,
@@ -118,7 +126,7 @@ impl FaultInjector {
     /// slow.
     async fn wait_for_load(&self) {
         let (began, before) = (Instant::now(), self.history.operations());
-        while self.history.operations() < before + OPERATIONS_BETWEEN_FAULTS
+        while self.history.operations() < before + self.operations_between
             && began.elapsed() < LOAD_TIMEOUT
         {
             sleep(POLL_INTERVAL).await;
@@ -129,7 +137,7 @@ impl FaultInjector {
     async fn wait_for_owners(&self, to_stay: bool) -> Result<Vec<Shard>> {
         let began = Instant::now();
         loop {
-            let shards = self.nodes.shards(0).await?;
+            let shards = self.nodes.shards().await?;
             let ready =
                 |shard: &Shard| shard.has_preferred_owner() || !to_stay && shard.owner.is_some();
             if shards.iter().all(ready) {
@@ -150,12 +158,16 @@ impl FaultInjector {
             | Kind::OneWay
             | Kind::Starve
             | Kind::SlowDisk
+            | Kind::ReplaceNode
+            | Kind::LoseNode
             | Kind::FullDisk => vec![owner],
+            Kind::Upgrade => vec![step.draw],
             Kind::KillFollower | Kind::Restart => vec![other],
             // A clock fault affects either one node or all.
             Kind::Clock if (step.draw / 5).is_multiple_of(2) => vec![owner],
             Kind::PowerCut
             | Kind::FullDisks
+            | Kind::RollingRestart
             | Kind::CrashPoint
             | Kind::MildNetwork
             | Kind::BadNetwork
@@ -185,6 +197,10 @@ impl FaultInjector {
             Kind::Restart => {
                 self.nodes.restart(other)?;
             },
+            Kind::RollingRestart => self.nodes.restart_all(self.heals_within).await?,
+            Kind::Upgrade => self.nodes.upgrade(step.draw)?,
+            Kind::ReplaceNode => self.nodes.replace(owner, self.heals_within).await?,
+            Kind::LoseNode => self.nodes.lose(owner, self.heals_within).await?,
             Kind::PauseOwner => {
                 self.nodes.node(owner)?.pause()?;
                 sleep(step.lasts).await;

@@ -32,16 +32,18 @@ impl Load {
         let (stop, stopped) = watch::channel(false);
         let mut clients = JoinSet::new();
         let mut readers = Readers::new();
+        let pause = Duration::from_millis(options.pause_ms);
         for n in 0..options.queues {
-            let queue = Queue::new(n, seed, Arc::clone(history));
+            let queue = Queue::new(n, seed, Arc::clone(history)).paced(pause);
             queue.prepare(&nodes.sites).await?;
             clients.spawn(queue.clone().publish(nodes.sites.clone(), stopped.clone()));
             readers.spawn(queue, nodes.sites.clone());
         }
         for n in 0..options.workers {
-            let worker = Worker::new(n, options.devices, seed, Arc::clone(history));
+            let worker = Worker::new(n, options.devices, seed, Arc::clone(history)).paced(pause);
             clients.spawn(worker.work(nodes.sites.clone(), stopped.clone()));
-            let caller = HttpWorker::new(n, options.devices, seed, Arc::clone(history));
+            let caller =
+                HttpWorker::new(n, options.devices, seed, Arc::clone(history)).paced(pause);
             clients.spawn(caller.work(nodes.sites.clone(), stopped.clone()));
         }
         if let Some(devices) = options.rollouts {
@@ -52,6 +54,14 @@ impl Load {
             clients,
             readers,
         })
+    }
+
+    /// Adds a client, which gets the stop signal.
+    pub(super) fn spawn<F>(&mut self, client: impl FnOnce(watch::Receiver<bool>) -> F)
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        self.clients.spawn(client(self.stop.subscribe()));
     }
 
     pub(super) async fn end(&mut self) -> Result<()> {

@@ -3,15 +3,17 @@
 //!
 //! The load consists of shadow updates and reads over MQTT and HTTP through all nodes, with several
 //! workers per device, and of queues with intermittent readers. The oracle's rules apply across all
-//! nodes.
+//! nodes. [`data`] adds the other kinds of data, with their own checks.
 
 mod api_worker;
 mod background;
 mod cpu_limit;
 mod crash_points;
+mod data;
 mod downtime;
 mod drive;
 mod load;
+mod maintenance;
 mod namespace;
 mod network_faults;
 mod nodes;
@@ -23,15 +25,21 @@ mod schedule;
 
 use std::{fs, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use rand::Rng;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use self::{
-    background::SteadyDevices, downtime::FaultRecord, drive::FaultInjector, load::Load,
-    nodes::Nodes, plan::Plan, schedule::Kind,
+    background::SteadyDevices,
+    data::{DataLoad, Finding},
+    downtime::FaultRecord,
+    drive::FaultInjector,
+    load::Load,
+    nodes::Nodes,
+    plan::Plan,
+    schedule::{Kind, Step},
 };
 use crate::{
     campaign::folder,
@@ -51,10 +59,13 @@ pub(crate) struct Options {
     /// Path of the umbel binary.
     #[arg(long, default_value = "target/release/umbel")]
     umbel: PathBuf,
+    /// Path of an older umbel binary. The cluster starts with it, and is upgraded node by node under load before the first fault.
+    #[arg(long)]
+    upgrade_from: Option<PathBuf>,
     /// Number of faults to inject.
     #[arg(long, default_value_t = 20)]
     cycles: u32,
-    /// Kinds of faults to inject.
+    /// Kinds of faults to inject. Repeat a kind to make it more frequent.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [
         Kind::KillOwner, Kind::KillFollower, Kind::KillMajority, Kind::PauseOwner, Kind::Restart,
     ])]
@@ -80,10 +91,16 @@ pub(crate) struct Options {
     /// Number of devices that receive consecutive rollouts. Default: no rollouts.
     #[arg(long, value_parser = clap::value_parser!(u16).range(2..))]
     rollouts: Option<u16>,
+    /// Also write and check telemetry, sink records, attachments, catalog changes and audit entries.
+    #[arg(long)]
+    data: bool,
+    /// Minimum pause in milliseconds between two operations of a worker or a queue's publisher. Reduces the CPU load.
+    #[arg(long, default_value_t = 0)]
+    pause_ms: u64,
     /// Crash points that the `crash-point` fault uses in turn. Default: all.
     #[arg(long, value_delimiter = ',', value_parser = points::known)]
     points: Vec<&'static str>,
-    /// Maximum duration of a fault in milliseconds, at least 300.
+    /// Maximum duration of a fault in milliseconds, at least 300. Also the time before each node is upgraded.
     #[arg(long, default_value_t = 4000)]
     longest_ms: u64,
     /// Time in seconds within which the cluster must recover from a fault. The guarantee on a dedicated machine is 30.
@@ -99,16 +116,10 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let folder = folder(options.folder.as_ref())?;
     let seed = options.seed.unwrap_or_else(|| rand::rng().random());
     announce(&options, seed, &folder);
-    let longest = Duration::from_millis(options.longest_ms);
-    let steps = schedule::draw(
-        seed,
-        options.cycles,
-        &options.faults,
-        options.shards,
-        longest,
-    );
+    let steps = plan_steps(&options, seed)?;
     let nodes = Nodes::start(Plan {
         umbel: &options.umbel,
+        upgrade_from: options.upgrade_from.as_deref(),
         folder: &folder,
         nodes: options.nodes,
         shards: options.shards,
@@ -117,25 +128,21 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     .await
     .with_context(|| format!("the files are in {}", folder.display()))?;
     let history = Arc::new(History::new());
-    let steady = if options
-        .faults
-        .iter()
-        .any(|kind| kind.must_keep_devices_online())
-    {
+    let needs_steady = |kind: &Kind| kind.must_keep_devices_online();
+    let steady = if options.faults.iter().any(needs_steady) {
         Some(SteadyDevices::start(&nodes.sites, &history).await?)
     } else {
         None
     };
     let mut load = Load::start(&options, seed, &nodes, &history).await?;
+    let data = if options.data {
+        Some(DataLoad::start(&options, seed, &nodes, &history, &mut load).await?)
+    } else {
+        None
+    };
     let mut drive = FaultInjector::new(nodes, Arc::clone(&history), &options);
-    let mut stopped = None;
-    for (n, step) in steps.iter().enumerate() {
-        println!("#{n} {step}");
-        if let Err(error) = drive.step(step).await {
-            stopped = Some(format!("after {n} faults: {error:#}"));
-            break;
-        }
-    }
+    let injected = Box::pin(inject_all(&mut drive, &steps, data.as_ref())).await;
+    let mut stopped = injected.err().map(|error| format!("{error:#}"));
     sleep(RECOVERY_PERIOD).await;
     // Check the history even if the cluster did not recover from a fault.
     if let Err(error) = load.end().await {
@@ -147,6 +154,10 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
             .err()
             .map(|error| format!("at the end: {error:#}"));
     }
+    let findings = match &data {
+        Some(data) => data.verify(&drive.nodes, &drive.happened).await,
+        None => Vec::new(),
+    };
     drive.nodes.kill_all()?;
     let died = drive.report_crash_points();
     let is_void = !died && options.faults.contains(&Kind::CrashPoint);
@@ -156,12 +167,49 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         breaches.extend(steady.violations(&drive.happened)?);
     }
     breaches.extend(stopped);
-    let found = CampaignResult {
+    let mut found = CampaignResult {
         happened: drive.happened,
         void,
         breaches,
     };
+    found.add(findings);
     conclude(&options, seed, found, &history.events(), &folder)
+}
+
+fn plan_steps(options: &Options, seed: u64) -> Result<Vec<Step>> {
+    let deletes_data = |kind: &Kind| matches!(kind, Kind::Clock | Kind::CrashPoint);
+    ensure!(
+        !(options.data && options.faults.iter().any(deletes_data)),
+        "--data does not work with the faults clock and crash-point, which expire or delete a node's files: run them separately"
+    );
+    let longest = Duration::from_millis(options.longest_ms);
+    let old_nodes = options.upgrade_from.as_ref().map_or(0, |_| options.nodes);
+    let faults = schedule::draw(
+        seed,
+        options.cycles,
+        &options.faults,
+        options.shards,
+        longest,
+    );
+    Ok(schedule::upgrade(old_nodes, longest)
+        .chain(faults)
+        .collect())
+}
+
+async fn inject_all(
+    drive: &mut FaultInjector,
+    steps: &[Step],
+    data: Option<&DataLoad>,
+) -> Result<()> {
+    for (n, step) in steps.iter().enumerate() {
+        println!("#{n} {step}");
+        if let Some(data) = data {
+            data.prepare_for(n, step);
+        }
+        let injected = drive.step(step).await;
+        injected.with_context(|| format!("after {n} faults"))?;
+    }
+    Ok(())
 }
 
 /// Prints the arguments that reproduce the run.
@@ -172,8 +220,18 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
         .filter_map(clap::ValueEnum::to_possible_value)
         .map(|kind| kind.get_name().to_owned())
         .collect();
+    let optional = [
+        options
+            .rollouts
+            .map(|devices| format!(" --rollouts {devices}")),
+        options.data.then(|| " --data".to_owned()),
+        options
+            .upgrade_from
+            .as_ref()
+            .map(|old| format!(" --upgrade-from {}", old.display())),
+    ];
     println!(
-        "cluster: --seed {seed} --cycles {} --faults {} --nodes {} --shards {} --workers {} --devices {} --queues {}{} in {}",
+        "cluster: --seed {seed} --cycles {} --faults {} --nodes {} --shards {} --workers {} --devices {} --queues {} --longest-ms {} --pause-ms {}{} in {}",
         options.cycles,
         names.join(","),
         options.nodes,
@@ -181,10 +239,9 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
         options.workers,
         options.devices,
         options.queues,
-        options
-            .rollouts
-            .map(|devices| format!(" --rollouts {devices}"))
-            .unwrap_or_default(),
+        options.longest_ms,
+        options.pause_ms,
+        optional.into_iter().flatten().collect::<String>(),
         folder.display()
     );
 }
@@ -221,6 +278,22 @@ struct CampaignResult {
     happened: Vec<FaultRecord>,
     void: Option<String>,
     breaches: Vec<String>,
+}
+
+impl CampaignResult {
+    /// Prints and adds the results of the data checks.
+    fn add(&mut self, findings: Vec<Result<Finding>>) {
+        for finding in findings {
+            match finding {
+                Ok(finding) => {
+                    println!("{finding}");
+                    self.void = self.void.take().or_else(|| finding.void());
+                    self.breaches.extend(finding.lost);
+                },
+                Err(error) => self.breaches.push(format!("{error:#}")),
+            }
+        }
+    }
 }
 
 #[derive(Serialize)]

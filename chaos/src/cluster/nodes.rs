@@ -12,8 +12,8 @@ use umbel_testbed::{
     Clock, Disk, Endpoints, Launcher, Network, Process, http, is_cluster_healthy, link_address,
 };
 
-use super::{namespace::NamespaceRuntime, plan::Plan};
-use crate::site::{NodeHandle, NodeHandles};
+use super::{namespace::NamespaceRuntime, plan::Plan, schedule::Kind};
+use crate::site::{LiveNode, NodeHandle, NodeHandles};
 
 /// Timeout for a new cluster to form.
 const STARTUP_TIMEOUT: Duration = Duration::from_mins(2);
@@ -26,6 +26,12 @@ pub(super) struct Nodes {
     places: Vec<watch::Sender<Option<Endpoints>>>,
     /// Node IDs by index.
     pub(super) ids: Vec<u64>,
+    /// Cluster addresses by index.
+    links: Vec<String>,
+    /// The index without a member, which the next replacement node takes.
+    pub(super) spare: Option<usize>,
+    /// The binary under test.
+    pub(super) umbel: PathBuf,
     inside: Vec<NamespaceRuntime>,
     pub(super) folder: PathBuf,
     clocks: Vec<Clock>,
@@ -60,19 +66,23 @@ impl Shard {
 impl Nodes {
     /// Starts a cluster and waits until it is fully replicated.
     pub(super) async fn start(plan: Plan<'_>) -> Result<Self> {
+        let spare = plan
+            .has(|kind| *kind == Kind::ReplaceNode)
+            .then_some(plan.nodes);
+        let slots = plan.nodes + usize::from(spare.is_some());
         let mut network = None;
         if plan.has(|kind| kind.needs_network()) {
             let network = network.insert(Network::create()?);
-            for _ in 0..plan.nodes {
+            for _ in 0..slots {
                 network.add_node()?;
             }
         }
         let namespace = |n: usize| network.as_ref().and_then(|network| network.nodes().get(n));
-        let links = (0..plan.nodes).map(|n| link_address(namespace(n)));
+        let links = (0..slots).map(|n| link_address(namespace(n)));
         let links: Vec<String> = links.collect();
         let (mut launchers, mut inside, mut places, mut sites) = (vec![], vec![], vec![], vec![]);
         let (mut disks, mut clocks) = (vec![], vec![]);
-        for n in 0..plan.nodes {
+        for n in 0..slots {
             let equipped = plan.prepare_node(n, &links, namespace(n).cloned())?;
             launchers.push(equipped.launcher);
             disks.extend(equipped.disk);
@@ -93,7 +103,10 @@ impl Nodes {
             running: launchers.iter().map(|_| None).collect(),
             launchers,
             places,
-            ids: Vec::new(),
+            ids: vec![0; slots],
+            links,
+            spare,
+            umbel: plan.umbel.to_owned(),
             inside,
             folder: plan.folder.to_owned(),
             clocks,
@@ -101,34 +114,51 @@ impl Nodes {
             disks,
             sites: NodeHandles::new(sites),
         };
-        for n in 0..plan.nodes {
-            this.init_or_join(n, &links)?;
-            this.start_node(n)?;
-            let cluster = this.get_json(n, "/api/v1/cluster").await?;
-            let id = cluster.get("me").and_then(Value::as_u64);
-            this.ids
-                .push(id.context("the node does not say who it is")?);
+        this.launcher(0)?.init()?;
+        this.start_new_node(0).await?;
+        for n in 1..plan.nodes {
+            this.join(n).await?;
         }
         this.wait_healthy(STARTUP_TIMEOUT).await?;
         Ok(this)
     }
 
-    /// Initializes the cluster on node 0, or joins node `n` to it.
-    fn init_or_join(&self, n: usize, links: &[String]) -> Result<()> {
-        let launcher = self.launchers.get(n).context("no such node")?;
-        let (Some(first), Some(seed)) = (self.launchers.first(), links.first()) else {
-            bail!("no node");
-        };
-        if n == 0 {
-            return launcher.init();
-        }
-        launcher.join(seed, &first.token(self.node(0)?.at("http")?)?)
+    /// Adds node `n` to the cluster. Its data directory must be empty.
+    pub(super) async fn join(&mut self, n: usize) -> Result<()> {
+        let seed = self.witness()?;
+        let token = self.launcher(seed.node)?.token(seed.endpoints.http)?;
+        let link = self.links.get(seed.node).context("no such node")?;
+        self.launcher(n)?.join(link, &token)?;
+        self.start_new_node(n).await
+    }
+
+    async fn start_new_node(&mut self, n: usize) -> Result<()> {
+        self.start_node(n)?;
+        let cluster = self.get_json(n, "/api/v1/cluster").await?;
+        let id = cluster.get("me").and_then(Value::as_u64);
+        *self.ids.get_mut(n).context("no such node")? = id.context("the node reports no ID")?;
+        Ok(())
+    }
+
+    fn launcher(&self, n: usize) -> Result<&Launcher> {
+        self.launchers.get(n).context("no such node")
+    }
+
+    /// Returns the first running member.
+    pub(super) fn witness(&self) -> Result<LiveNode> {
+        let mut live = self.sites.iter().filter_map(NodeHandle::live);
+        live.find(|up| Some(up.node) != self.spare)
+            .context("no node is running")
+    }
+
+    pub(super) fn data_dir(&self, n: usize) -> PathBuf {
+        let folder = self.folder.join(format!("node-{n}"));
+        self.disks.get(n).map_or(&*folder, Disk::path).join("data")
     }
 
     /// Starts a node that does not run.
     pub(super) fn start_node(&mut self, n: usize) -> Result<()> {
-        let launcher = self.launchers.get(n).context("no such node")?;
-        let node = launcher.start()?;
+        let node = self.launcher(n)?.start()?;
         if let Some(place) = self.places.get(n) {
             place.send_replace(Some(node.ports()?));
         }
@@ -168,9 +198,10 @@ impl Nodes {
         self.clocks.get(n).context("the clocks cannot be moved")
     }
 
-    /// Every node by its index.
-    pub(super) fn indices(&self) -> std::ops::Range<usize> {
-        0..self.launchers.len()
+    /// Every member by its index.
+    pub(super) fn indices(&self) -> impl Iterator<Item = usize> + use<> {
+        let spare = self.spare;
+        (0..self.launchers.len()).filter(move |n| Some(*n) != spare)
     }
 
     /// Fails if a node exited unexpectedly.
@@ -216,7 +247,8 @@ impl Nodes {
     }
 
     /// All shards, as a node sees them.
-    pub(super) async fn shards(&self, witness: usize) -> Result<Vec<Shard>> {
+    pub(super) async fn shards(&self) -> Result<Vec<Shard>> {
+        let witness = self.witness()?.node;
         let answer = self.get_json(witness, "/api/v1/cluster/shards").await?;
         let items = answer.get("items").and_then(Value::as_array);
         let shard = |item: &Value| {

@@ -21,6 +21,8 @@ const EXTRA_CONFIG: &str = "snapshot_entries = 100\n[mqtt]\nsession_expiry_max =
 /// Cluster topology and enabled faults.
 pub(super) struct Plan<'a> {
     pub(super) umbel: &'a Path,
+    /// The binary that the initial nodes start with, if it is not `umbel`.
+    pub(super) upgrade_from: Option<&'a Path>,
     pub(super) folder: &'a Path,
     pub(super) nodes: usize,
     pub(super) shards: u16,
@@ -72,7 +74,9 @@ impl Plan<'_> {
             n,
             shards: self.shards,
         };
-        let launcher = Launcher::new(self.umbel, &folder, &(config.config() + EXTRA_CONFIG))?;
+        let old = self.upgrade_from.filter(|_| n < self.nodes);
+        let program = old.unwrap_or(self.umbel);
+        let launcher = Launcher::new(program, &folder, &(config.config() + EXTRA_CONFIG))?;
         Ok(NodeResources {
             launcher: launcher.in_namespace(namespace).environment(environment),
             disk,

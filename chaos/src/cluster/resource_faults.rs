@@ -90,7 +90,7 @@ pub(super) async fn impair_network(nodes: &Nodes, weather: Impairment, step: &St
     for (n, relay) in relays.into_iter().enumerate() {
         let passed = relay.end()?;
         println!("   node {n}: {passed:?}");
-        if passed.passed == 0 {
+        if passed.passed == 0 && nodes.spare != Some(n) {
             bail!("no packet of node {n} went through the weather");
         }
     }

@@ -17,7 +17,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use umbel_testbed::{Endpoints, http};
+use umbel_testbed::Endpoints;
 
 use crate::{
     seeds::{RngPurpose, seeded_rng},
@@ -26,8 +26,8 @@ use crate::{
 };
 
 const PAUSE: Duration = Duration::from_millis(100);
-/// Request timeout. A device also reconnects after this long without a packet.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+/// A device reconnects after this long without a packet.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Observations of the devices.
 #[derive(Default)]
@@ -164,21 +164,12 @@ impl Operator {
     async fn request(&mut self, method: &'static str, path: &str, body: &Value) -> Result<Value> {
         loop {
             let up = self.sites.any(&mut self.rng).await?;
-            let (server, url) = (up.endpoints.http, format!("/api/v1/{path}"));
             let body = if body.is_null() {
                 String::new()
             } else {
                 body.to_string()
             };
-            let asked = up.run(async move {
-                let json = [("content-type", "application/json")];
-                timeout(
-                    REQUEST_TIMEOUT,
-                    http::request_async(server, method, &url, &json, body.as_bytes()),
-                )
-                .await
-            });
-            if let Ok(Ok(answer)) = asked.await? {
+            if let Ok(answer) = up.request(method, path, None, body).await {
                 ensure!(answer.status != 400, "{method} {path}: {}", answer.text());
                 if answer.status < 300 || answer.status == 409 {
                     return Ok(answer.json());
@@ -260,7 +251,7 @@ async fn connection(id: String, endpoints: Endpoints, seen: Shared) -> Result<()
         client.try_publish(topic, QoS::AtLeastOnce, false, body.to_string())
     };
     loop {
-        let event = timeout(REQUEST_TIMEOUT, events.poll()).await??;
+        let event = timeout(IDLE_TIMEOUT, events.poll()).await??;
         if let Event::Incoming(Packet::SubAck(_)) = event {
             publish(format!("{thing}/jobs/start-next"), json!({}))?;
             publish(format!("{thing}/shadow/get"), json!({}))?;

@@ -46,6 +46,15 @@ pub(crate) enum Kind {
     FullDisks,
     /// Fill the disks of all nodes except a shard owner, so that no follower can store its entries. Then free the space.
     FullFollowers,
+    /// Stop (SIGTERM) and restart all nodes, one at a time.
+    RollingRestart,
+    /// Add a node, then drain and remove a shard owner and delete its data.
+    ReplaceNode,
+    /// Kill a shard owner and delete its data. Then remove it by force and add a node.
+    LoseNode,
+    /// Restart the node with the index `draw` with the new binary. `--upgrade-from` schedules it.
+    #[value(skip)]
+    Upgrade,
 }
 
 impl Kind {
@@ -124,6 +133,17 @@ pub(super) fn draw(
     (0..cycles)
         .map(|_| step(&mut rng, kinds, shards, longest))
         .collect()
+}
+
+/// Returns the steps of a rolling upgrade. Each mix of releases runs for `interval`.
+pub(super) fn upgrade(nodes: usize, interval: Duration) -> impl Iterator<Item = Step> {
+    (0..nodes).map(move |draw| Step {
+        after: interval,
+        kind: Kind::Upgrade,
+        shard: 0,
+        draw,
+        lasts: Duration::ZERO,
+    })
 }
 
 fn step(rng: &mut StdRng, kinds: &[Kind], shards: u16, longest: Duration) -> Step {

@@ -58,6 +58,12 @@ impl Launcher {
         self
     }
 
+    /// Sets the binary for subsequent starts.
+    pub fn set_program(&mut self, program: &Path) -> Result<()> {
+        self.program = fs::canonicalize(program).with_context(|| program.display().to_string())?;
+        Ok(())
+    }
+
     /// Sets the open-file limit for subsequent starts.
     pub fn limit_files(&mut self, most: u64) {
         self.files = Some(most);

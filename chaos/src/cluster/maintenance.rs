@@ -1,0 +1,116 @@
+//! Rolling restarts, upgrades and node replacements, with the steps that the manual gives operators.
+
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::nodes::Nodes;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REMOVED_EXIT_CODE: i32 = 3;
+
+impl Nodes {
+    pub(super) async fn restart_all(&mut self, within: Duration) -> Result<()> {
+        for n in self.indices() {
+            self.restart(n)?;
+            self.wait_healthy(within).await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts a node with the binary under test.
+    pub(super) fn upgrade(&mut self, n: usize) -> Result<()> {
+        let launcher = self.launchers.get_mut(n).context("no such node")?;
+        launcher.set_program(&self.umbel)?;
+        self.restart(n)
+    }
+
+    /// Adds a node in the spare slot, and then drains and removes node `n`. Its slot becomes the
+    /// spare one.
+    pub(super) async fn replace(&mut self, n: usize, within: Duration) -> Result<()> {
+        let new = self.spare.context("the cluster has no spare slot")?;
+        self.join(new).await?;
+        self.spare = Some(n);
+        self.wait_healthy(within).await?;
+        let (id, body) = (self.id(n)?, json!({}));
+        let [drain, remove] = ["drain", "remove"].map(|verb| format!("cluster/nodes/{id}/{verb}"));
+        self.change("POST", &drain, &body, within).await?;
+        retry(within, async || {
+            self.ensure_state(id, Some("drained")).await
+        })
+        .await?;
+        // The manual says to send no requests to a node that is being removed.
+        let mut process = self.take(n)?;
+        self.change("POST", &remove, &body, within).await?;
+        retry(within, async || self.ensure_state(id, None).await).await?;
+        let status = process.wait()?;
+        ensure!(
+            status.code() == Some(REMOVED_EXIT_CODE),
+            "removed node {n} ended with {status}"
+        );
+        Ok(fs::remove_dir_all(self.data_dir(n))?)
+    }
+
+    /// Destroys node `n` and its data, removes it by force, and adds a node with the same address.
+    pub(super) async fn lose(&mut self, n: usize, within: Duration) -> Result<()> {
+        self.take(n)?.kill()?;
+        fs::remove_dir_all(self.data_dir(n))?;
+        let path = format!("cluster/nodes/{}/remove", self.id(n)?);
+        self.change("POST", &path, &json!({ "force": true }), within)
+            .await?;
+        self.join(n).await
+    }
+
+    /// Repeats an idempotent request until it succeeds.
+    pub(super) async fn change(
+        &self,
+        method: &'static str,
+        path: &str,
+        body: &Value,
+        within: Duration,
+    ) -> Result<()> {
+        let up = self.witness()?;
+        let attempt = async || {
+            up.request_ok(method, path, None, body.to_string())
+                .await
+                .map(drop)
+        };
+        retry(within, attempt).await
+    }
+
+    fn id(&self, n: usize) -> Result<u64> {
+        self.ids.get(n).copied().context("no such node")
+    }
+
+    /// Checks a node's state in the node list. `None` means that the node is not listed.
+    async fn ensure_state(&self, id: u64, expected: Option<&str>) -> Result<()> {
+        let list = self
+            .get_json(self.witness()?.node, "/api/v1/cluster/nodes")
+            .await?;
+        let nodes = list.get("items").and_then(Value::as_array);
+        let mut nodes = nodes.context("no list of nodes")?.iter();
+        let node = nodes.find(|node| node.get("id").is_some_and(|listed| listed == id));
+        ensure!(
+            node.and_then(|node| node.get("state")?.as_str()) == expected,
+            "the node with ID {id} is not {}: {list}",
+            expected.unwrap_or("removed")
+        );
+        Ok(())
+    }
+}
+
+async fn retry(within: Duration, attempt: impl AsyncFn() -> Result<()>) -> Result<()> {
+    let began = Instant::now();
+    loop {
+        let result = attempt().await;
+        if result.is_ok() || began.elapsed() > within {
+            return result.with_context(|| format!("timeout after {within:?}"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
