@@ -1,25 +1,38 @@
-//! The history of client requests and responses, timed with this machine's clock.
+//! The history of client requests and responses, timed with the clients' clock.
 
-use std::{
-    collections::BTreeMap,
-    sync::Mutex,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, ops::Range, sync::Mutex, time::Duration};
 
 use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use umbel_core::device::Presence;
 
 /// A shadow request.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) enum Action {
+pub enum Action {
     /// Set the marker to this unique number; with an expected version if there is one.
     Update { marker: u64, expected: Option<u64> },
     /// Read the document.
     Read,
 }
 
+impl Action {
+    /// Returns the last level of the topic, and the payload. `section` is `desired` or `reported`.
+    pub fn request(&self, section: &str, token: &str) -> (&'static str, Value) {
+        let Self::Update { marker, expected } = self else {
+            return ("get", json!({ "clientToken": token }));
+        };
+        let mut body = json!({ "state": { section: { "marker": marker } }, "clientToken": token });
+        if let (Some(expected), Some(body)) = (expected, body.as_object_mut()) {
+            body.insert("version".into(), json!(expected));
+        }
+        ("update", body)
+    }
+}
+
 /// The response to a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// Accepted or read at this version. A read includes the marker that it found.
     Ok { version: u64, marker: Option<u64> },
     /// 409: the expected version was not the current one.
@@ -32,54 +45,145 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
+impl Outcome {
+    /// Parses a payload if it is the response for `token`.
+    pub fn from_response(payload: &[u8], section: &str, token: &str) -> Option<Self> {
+        let body: Value = serde_json::from_slice(payload).ok()?;
+        if body.get("clientToken")? != token {
+            return None;
+        }
+        Some(match body.get("code").and_then(Value::as_u64) {
+            None => Self::Ok {
+                version: body.get("version")?.as_u64()?,
+                marker: body
+                    .pointer(&format!("/state/{section}/marker"))
+                    .and_then(Value::as_u64),
+            },
+            Some(404) => Self::Missing,
+            Some(409) => Self::Conflict,
+            // After a server error, the write may or may not have been applied.
+            Some(500) => Self::Unknown,
+            Some(code) => Self::Refused { code },
+        })
+    }
+}
+
 /// One operation.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Operation {
-    pub(crate) action: Action,
-    pub(crate) began: Duration,
+pub struct Operation {
+    pub action: Action,
+    pub began: Duration,
     /// Time of the response or the timeout.
-    pub(crate) ended: Duration,
-    pub(crate) outcome: Outcome,
+    pub ended: Duration,
+    pub outcome: Outcome,
     /// The node that handled the request.
-    pub(crate) node: usize,
+    pub node: usize,
 }
 
 /// Everything that happened, by device and client.
 #[derive(Debug)]
-pub(crate) struct History {
+pub struct History {
     start: Instant,
     events: Mutex<Events>,
 }
 
 /// The recorded events.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Events {
+pub struct Events {
     /// Operations by device, in the order they ended.
-    pub(crate) devices: BTreeMap<String, Vec<Operation>>,
+    pub devices: BTreeMap<String, Vec<Operation>>,
     /// Session epochs by client, in the order they were seen.
-    pub(crate) epochs: BTreeMap<String, Vec<u64>>,
+    pub epochs: BTreeMap<String, Vec<u64>>,
     /// Numbers published to each queue and acknowledged.
-    pub(crate) acknowledged: BTreeMap<String, Vec<u64>>,
+    pub acknowledged: BTreeMap<String, Vec<u64>>,
     /// Numbers received from each queue, in order.
-    pub(crate) received: BTreeMap<String, Vec<u64>>,
+    pub received: BTreeMap<String, Vec<u64>>,
     /// All queue events with their time and node, for debugging violations.
-    pub(crate) queues: Vec<QueueEvent>,
+    pub queues: Vec<QueueEvent>,
+    /// Messages that must arrive, in any order: commands, and those of shared subscriptions.
+    pub unordered: BTreeMap<String, Deliveries>,
+    /// The highest shadow version that each subscribed device has learned.
+    pub followed: BTreeMap<String, u64>,
+    /// The accepted connections of devices with a will, in the order of their CONNACKs.
+    pub connections: Vec<DeviceConnection>,
+    /// The times at which each will arrived, by the number of its connection.
+    pub wills: BTreeMap<u64, Vec<Duration>>,
+    /// The state that the cluster reports at the end.
+    pub presence: BTreeMap<String, Presence>,
+    pub disruptions: Vec<Disruption>,
+    /// The cluster's `actors.reconnect_grace`.
+    pub grace: Duration,
+}
+
+impl Events {
+    pub fn deliveries(&mut self, receiver: &str) -> &mut Deliveries {
+        self.unordered.entry(receiver.to_owned()).or_default()
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Deliveries {
+    pub acknowledged: Vec<u64>,
+    pub received: Vec<u64>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct DeviceConnection {
+    pub device: String,
+    /// Unique. It is the payload of the will.
+    pub number: u64,
+    pub gateway: u64,
+    pub keep_alive: Duration,
+    pub opened: Duration,
+    /// When and how the device stopped using the connection.
+    pub ended: Option<(Duration, Ending)>,
+    /// When either side closed the socket.
+    pub closed: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub enum Ending {
+    /// The device sent DISCONNECT.
+    Disconnect,
+    /// The device closed the socket.
+    Drop,
+    /// The device stopped sending.
+    Silence,
+    /// The device opened another connection, and kept this one alive.
+    TakeOver,
+    GatewayCrash,
+    /// The gateway closed the connection, or the device gave up a request.
+    Failure,
+}
+
+/// A fault of any kind.
+#[derive(Clone, Debug, Serialize)]
+pub struct Disruption {
+    pub time: Range<Duration>,
+    /// The nodes that a shard owner may be unable to reach.
+    pub unreachable: Vec<u64>,
 }
 
 /// The acknowledgment or reception of a queued message.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct QueueEvent {
-    pub(crate) at: Duration,
-    pub(crate) queue: String,
+pub struct QueueEvent {
+    pub at: Duration,
+    pub queue: String,
     /// `acknowledged` or `received`.
-    pub(crate) what: &'static str,
-    pub(crate) number: u64,
+    pub what: &'static str,
+    pub number: u64,
     /// MQTT port of the node it happened at.
-    pub(crate) port: u16,
+    pub port: u16,
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl History {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             start: Instant::now(),
             events: Mutex::new(Events::default()),
@@ -87,11 +191,11 @@ impl History {
     }
 
     /// Time since the run began.
-    pub(crate) fn now(&self) -> Duration {
+    pub fn now(&self) -> Duration {
         self.start.elapsed()
     }
 
-    pub(crate) fn operation(&self, device: &str, operation: Operation) {
+    pub fn operation(&self, device: &str, operation: Operation) {
         self.edit(|events| {
             events
                 .devices
@@ -101,7 +205,7 @@ impl History {
         });
     }
 
-    pub(crate) fn epoch(&self, client: &str, epoch: u64) {
+    pub fn epoch(&self, client: &str, epoch: u64) {
         self.edit(|events| {
             events
                 .epochs
@@ -112,13 +216,13 @@ impl History {
     }
 
     /// Registers a queue.
-    pub(crate) fn queue(&self, queue: &str) {
+    pub fn queue(&self, queue: &str) {
         self.edit(|events| {
             events.acknowledged.entry(queue.to_owned()).or_default();
         });
     }
 
-    pub(crate) fn acknowledged(&self, queue: &str, number: u64, port: u16) {
+    pub fn acknowledged(&self, queue: &str, number: u64, port: u16) {
         let event = self.queue_event(queue, "acknowledged", number, port);
         self.edit(|events| {
             events.queues.push(event);
@@ -130,7 +234,7 @@ impl History {
         });
     }
 
-    pub(crate) fn received(&self, queue: &str, number: u64, port: u16) {
+    pub fn received(&self, queue: &str, number: u64, port: u16) {
         let event = self.queue_event(queue, "received", number, port);
         self.edit(|events| {
             events.queues.push(event);
@@ -143,20 +247,20 @@ impl History {
     }
 
     /// Returns the number of completed operations.
-    pub(crate) fn operations(&self) -> usize {
+    pub fn operations(&self) -> usize {
         let events = self.events.lock().expect("the lock is not poisoned");
         events.devices.values().map(Vec::len).sum()
     }
 
     /// Whether the last number acknowledged to a queue has been received.
-    pub(crate) fn is_drained(&self, queue: &str) -> bool {
+    pub fn is_drained(&self, queue: &str) -> bool {
         let events = self.events.lock().expect("the lock is not poisoned");
         let last = |of: &BTreeMap<String, Vec<u64>>| of.get(queue)?.iter().max().copied();
         last(&events.received) >= last(&events.acknowledged)
     }
 
     /// A copy of everything so far.
-    pub(crate) fn events(&self) -> Events {
+    pub fn events(&self) -> Events {
         self.events
             .lock()
             .expect("the lock is not poisoned")
@@ -173,7 +277,7 @@ impl History {
         }
     }
 
-    fn edit(&self, change: impl FnOnce(&mut Events)) {
-        change(&mut self.events.lock().expect("the lock is not poisoned"));
+    pub fn edit<T>(&self, change: impl FnOnce(&mut Events) -> T) -> T {
+        change(&mut self.events.lock().expect("the lock is not poisoned"))
     }
 }

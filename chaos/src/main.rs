@@ -18,9 +18,7 @@ mod campaign;
 mod cluster;
 mod control;
 mod edge;
-mod history;
 mod malformed;
-mod oracle;
 mod queue;
 mod report;
 mod seeds;
@@ -31,6 +29,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
+use umbel_chaos::{history, oracle};
 
 #[derive(Parser)]
 #[command(

@@ -15,8 +15,14 @@
 //!    once.
 //! 6. A client's session epochs strictly increase.
 //! 7. Every acknowledged message of a queue is received, and first receptions are in publish order.
+//! 8. Every acknowledged command, and every message of a shared subscription, is received.
+//! 9. A subscribed device learns the last version of its shadow.
+//!
+//! `connections.rs` has the rules for wills, presence and takeovers.
 //!
 //! The rules apply to the cluster as a whole, regardless of which node responded.
+
+mod connections;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,35 +34,38 @@ use serde::Serialize;
 use crate::history::{Action, Events, Operation, Outcome};
 
 /// Comparisons below which a run is void: it proves nothing.
-pub(crate) const COMPARED_MIN: u64 = 1000;
+pub const COMPARED_MIN: u64 = 1000;
 
 /// Result of checking a history.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Verdict {
+pub struct Verdict {
     /// Rule violations with their evidence.
-    pub(crate) violations: Vec<String>,
+    pub violations: Vec<String>,
     /// Updates that were acknowledged.
-    pub(crate) acknowledged: u64,
+    pub acknowledged: u64,
     /// Updates whose answer was lost.
-    pub(crate) unknown: u64,
+    pub unknown: u64,
     /// Reads that were answered.
-    pub(crate) reads: u64,
+    pub reads: u64,
     /// Conflict responses.
-    pub(crate) conflicts: u64,
+    pub conflicts: u64,
     /// Session epochs seen.
-    pub(crate) epochs: u64,
+    pub epochs: u64,
     /// Queue messages acknowledged to their publishers.
-    pub(crate) queued: u64,
+    pub queued: u64,
     /// Queue messages that reached their reader, each counted once.
-    pub(crate) received: u64,
+    pub received: u64,
     /// Received messages, including duplicates.
-    pub(crate) receptions: u64,
+    pub receptions: u64,
     /// Average receptions per received message. 1 means exactly once.
-    pub(crate) receptions_per_message: f64,
+    pub receptions_per_message: f64,
     /// Queues without an acknowledged message.
-    pub(crate) idle_queues: u64,
+    pub idle_queues: u64,
     /// Single comparisons made.
-    pub(crate) compared: u64,
+    pub compared: u64,
+    /// The number of cases to which each conditional rule applied.
+    #[serde(skip)]
+    pub rules: BTreeMap<&'static str, u64>,
 }
 
 impl Verdict {
@@ -67,15 +76,28 @@ impl Verdict {
         }
     }
 
+    fn check_if(
+        &mut self,
+        rule: &'static str,
+        applies: bool,
+        holds: bool,
+        evidence: &dyn std::fmt::Debug,
+    ) {
+        *self.rules.entry(rule).or_default() += u64::from(applies);
+        if applies {
+            self.check(holds, || format!("violates \"{rule}\": {evidence:?}"));
+        }
+    }
+
     /// Returns whether too little was checked for the result to be meaningful.
-    pub(crate) fn is_void(&self) -> bool {
+    pub fn is_void(&self) -> bool {
         let is_idle = self.acknowledged == 0 || self.epochs == 0 || self.idle_queues > 0;
         self.compared < COMPARED_MIN || is_idle
     }
 }
 
 /// Checks all recorded events.
-pub(crate) fn check_history(events: &Events) -> Verdict {
+pub fn check_history(events: &Events) -> Verdict {
     let mut verdict = Verdict::default();
     for (device, operations) in &events.devices {
         check_device(device, operations, &mut verdict);
@@ -87,6 +109,30 @@ pub(crate) fn check_history(events: &Events) -> Verdict {
         let received = events.received.get(queue).map_or(&[][..], Vec::as_slice);
         check_queue(queue, acknowledged, received, &mut verdict);
     }
+    for (receiver, messages) in &events.unordered {
+        let received: BTreeSet<_> = messages.received.iter().collect();
+        for number in &messages.acknowledged {
+            let rule = "G1 a command or a shared message arrives";
+            verdict.check_if(rule, true, received.contains(number), &(receiver, number));
+        }
+    }
+    for (device, known) in &events.followed {
+        let last = events
+            .devices
+            .get(device)
+            .into_iter()
+            .flatten()
+            .map(version_of)
+            .max();
+        let rule = "G5 a device learns its last version";
+        verdict.check_if(
+            rule,
+            last.is_some(),
+            Some(*known) >= last,
+            &(device, known, last),
+        );
+    }
+    connections::check(events, &mut verdict);
     verdict.receptions_per_message = ratio(verdict.receptions, verdict.received);
     verdict
 }
@@ -100,12 +146,12 @@ fn ratio(all: u64, of: u64) -> f64 {
 }
 
 fn check_device(device: &str, operations: &[Operation], verdict: &mut Verdict) {
-    let told = check_unique_versions(device, operations, verdict);
+    let confirmed = check_unique_versions(device, operations, verdict);
     let lost = markers_lost(operations);
     verdict.unknown += lost.len() as u64;
     check_real_time_order(device, operations, verdict);
-    let found = check_reads(device, operations, &told, &lost, verdict);
-    check_version_gaps(device, &told, &found, lost.len(), verdict);
+    let found = check_reads(device, operations, &confirmed, &lost, verdict);
+    check_version_gaps(device, &confirmed, &found, lost.len(), verdict);
     check_conflicts(device, operations, verdict);
 }
 
@@ -115,19 +161,19 @@ fn check_unique_versions(
     operations: &[Operation],
     verdict: &mut Verdict,
 ) -> BTreeMap<u64, u64> {
-    let mut told = BTreeMap::new();
+    let mut confirmed = BTreeMap::new();
     for operation in operations {
         if let (Action::Update { marker, .. }, Outcome::Ok { version, .. }) =
             (&operation.action, &operation.outcome)
         {
             verdict.acknowledged += 1;
-            let before = told.insert(*version, *marker);
+            let before = confirmed.insert(*version, *marker);
             verdict.check(before.is_none(), || {
-                format!("{device}: version {version} was told twice ({before:?}, {marker})")
+                format!("{device}: version {version} was acknowledged twice ({before:?}, {marker})")
             });
         }
     }
-    told
+    confirmed
 }
 
 /// Marker → when the update began, for updates whose answer was lost.
@@ -162,14 +208,14 @@ fn check_real_time_order(device: &str, operations: &[Operation], verdict: &mut V
             } else {
                 version >= floor
             },
-            || format!("{device}: {operation:?} after version {floor} was told"),
+            || format!("{device}: {operation:?} after version {floor} was returned"),
         );
     }
     for operation in operations.iter().filter(|o| o.outcome == Outcome::Missing) {
-        let told_before = operations
+        let existed = operations
             .iter()
             .any(|o| versioned(&o) && o.ended < operation.began);
-        verdict.check(!told_before, || {
+        verdict.check(!existed, || {
             format!("{device}: the shadow is gone: {operation:?}")
         });
     }
@@ -186,7 +232,7 @@ fn version_of(operation: &Operation) -> u64 {
 fn check_reads(
     device: &str,
     operations: &[Operation],
-    told: &BTreeMap<u64, u64>,
+    confirmed: &BTreeMap<u64, u64>,
     lost: &BTreeMap<u64, Duration>,
     verdict: &mut Verdict,
 ) -> BTreeMap<u64, u64> {
@@ -205,7 +251,7 @@ fn check_reads(
             });
             continue;
         };
-        let fits = if let Some(known) = told.get(&version).or_else(|| found.get(&version)) {
+        let fits = if let Some(known) = confirmed.get(&version).or_else(|| found.get(&version)) {
             *known == marker
         } else {
             let began_before = lost
@@ -225,20 +271,20 @@ fn check_reads(
 /// Rule 5.
 fn check_version_gaps(
     device: &str,
-    told: &BTreeMap<u64, u64>,
+    confirmed: &BTreeMap<u64, u64>,
     found: &BTreeMap<u64, u64>,
     lost: usize,
     verdict: &mut Verdict,
 ) {
-    let highest = told
+    let highest = confirmed
         .keys()
         .chain(found.keys())
         .max()
         .copied()
         .unwrap_or_default();
-    let holes = highest - told.len() as u64;
+    let holes = highest - confirmed.len() as u64;
     verdict.check(holes <= lost as u64, || {
-        format!("{device}: {holes} versions up to {highest} are nobody's, {lost} answers were lost")
+        format!("{device}: {holes} versions up to {highest} belong to no acknowledged update, but only {lost} responses were lost")
     });
 }
 
@@ -251,7 +297,7 @@ fn check_conflicts(device: &str, operations: &[Operation], verdict: &mut Verdict
         } = operation.action
         else {
             verdict.check(false, || {
-                format!("{device}: a conflict nobody risked: {operation:?}")
+                format!("{device}: a conflict without an expected version: {operation:?}")
             });
             continue;
         };
@@ -288,11 +334,11 @@ fn check_queue(queue: &str, acknowledged: &[u64], received: &[u64], verdict: &mu
     verdict.idle_queues += u64::from(acknowledged.is_empty());
     let mut first: Vec<u64> = Vec::new();
     let mut seen = BTreeSet::new();
-    let told: BTreeSet<u64> = acknowledged.iter().copied().collect();
+    let confirmed: BTreeSet<u64> = acknowledged.iter().copied().collect();
     for number in received {
         // An unacknowledged message was sent on a broken connection, so messages of the next
         // connection may overtake it.
-        if seen.insert(*number) && told.contains(number) {
+        if seen.insert(*number) && confirmed.contains(number) {
             first.push(*number);
         }
     }

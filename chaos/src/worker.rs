@@ -5,10 +5,9 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, bail, ensure};
 use rand::{Rng, rngs::StdRng};
 use rumqttc::{
-    AsyncClient, Event, EventLoop, MqttOptions, NetworkOptions, Packet, Publish, QoS,
-    SubscribeFilter,
+    AsyncClient, Event, EventLoop, MqttOptions, NetworkOptions, Packet, QoS, SubscribeFilter,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -273,7 +272,7 @@ impl Connection {
     /// Sends a request and waits for the response with its token. An error means that the outcome
     /// is unknown.
     async fn request(&mut self, device: &str, action: &Action, token: &str) -> Result<Outcome> {
-        let (verb, body) = request(action, token);
+        let (verb, body) = action.request("reported", token);
         self.client
             .publish(
                 shadow(device, verb),
@@ -285,7 +284,8 @@ impl Connection {
         let answered = async {
             loop {
                 if let Event::Incoming(Packet::Publish(message)) = self.events.poll().await?
-                    && let Some(outcome) = outcome(&message, token)
+                    && let Some(outcome) =
+                        Outcome::from_response(&message.payload, "reported", token)
                 {
                     return anyhow::Ok(outcome);
                 }
@@ -299,42 +299,4 @@ impl Connection {
 
 fn shadow(device: &str, suffix: &str) -> String {
     format!("$aws/things/{device}/shadow/{suffix}")
-}
-
-fn request(action: &Action, token: &str) -> (&'static str, Value) {
-    match action {
-        Action::Read => ("get", json!({ "clientToken": token })),
-        Action::Update { marker, expected } => {
-            let mut body = json!({
-                "state": { "reported": { "marker": marker } },
-                "clientToken": token,
-            });
-            if let (Some(expected), Some(body)) = (expected, body.as_object_mut()) {
-                body.insert("version".into(), json!(expected));
-            }
-            ("update", body)
-        },
-    }
-}
-
-/// Parses a message if it is the response for `token`.
-fn outcome(message: &Publish, token: &str) -> Option<Outcome> {
-    let body: Value = serde_json::from_slice(&message.payload).ok()?;
-    if body.get("clientToken").and_then(Value::as_str) != Some(token) {
-        return None;
-    }
-    if message.topic.ends_with("/accepted") {
-        let version = body.get("version")?.as_u64()?;
-        let marker = body
-            .pointer("/state/reported/marker")
-            .and_then(Value::as_u64);
-        return Some(Outcome::Ok { version, marker });
-    }
-    Some(match body.get("code")?.as_u64()? {
-        404 => Outcome::Missing,
-        409 => Outcome::Conflict,
-        // After a server error, the write may or may not have been applied.
-        500 => Outcome::Unknown,
-        code => Outcome::Refused { code },
-    })
 }

@@ -13,6 +13,9 @@ pub(crate) struct BootInstant(u64);
 
 impl BootInstant {
     pub(crate) fn now() -> Self {
+        if let Some(hooks) = umbel_storage::simulation::hooks() {
+            return Self::default().plus((hooks.uptime)());
+        }
         let now = clock_gettime(ClockId::Boottime);
         let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
         let nanos = u64::try_from(now.tv_nsec).unwrap_or(0);

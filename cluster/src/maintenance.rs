@@ -107,7 +107,7 @@ impl MaintenanceTask {
             }
             while stopping.join_next().await.is_some() {}
             let state = Arc::clone(&self.parts.state);
-            if let Err(error) = tokio::task::spawn_blocking(move || state.resume()).await {
+            if let Err(error) = umbel_storage::spawn_blocking(move || state.resume()).await {
                 tracing::error!(%error, "cannot reopen the state store");
             }
             waiting.extend(running);

@@ -8,7 +8,7 @@ use tokio::{
     time::Instant,
 };
 use umbel_core::ids::Term;
-use umbel_storage::{ProposeError, Write};
+use umbel_storage::{ProposeError, Write, simulation::Bug};
 
 use crate::config::Limits;
 
@@ -58,6 +58,7 @@ impl Queue {
         }
         let bytes = waiting.bytes.saturating_add(proposal.weight);
         if waiting.proposals.len() >= self.limits.queue_commands_max
+            && !Bug::UnboundedQueue.is_planted()
             || bytes > self.limits.queue_bytes_max
         {
             return Err(ProposeError::Busy);

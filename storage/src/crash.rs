@@ -9,7 +9,10 @@
 /// Kills the process with SIGKILL if a test has armed this crash point.
 #[cfg(any(debug_assertions, feature = "crash-points"))]
 pub fn point(name: &str) {
-    armed::pass(name);
+    match crate::simulation::hooks() {
+        Some(hooks) => (hooks.crash_point)(name),
+        None => armed::pass(name),
+    }
 }
 
 /// No-op in release builds.

@@ -14,6 +14,7 @@ pub mod nodes;
 mod panic_guard;
 mod permissions;
 pub mod record;
+pub mod simulation;
 pub mod snapshot;
 pub mod space;
 pub mod state;
@@ -22,5 +23,6 @@ pub mod table;
 
 pub use ledger::{Ledger, ProposeError, Receipt};
 pub use nodes::{Boot, Nodes, Owner, Peer, PeerError, Reachability};
+pub use simulation::spawn_blocking;
 pub use state::State;
 pub use table::{Operation, Pairs, ReadError, Table, Write};

@@ -20,18 +20,23 @@ const ALLOWED: &[(&str, &str)] = &[
     ("notify", "core web"),
     ("ctl", "core pki"),
     ("mqtt", "core storage actors pki"),
+    ("engine", "core storage cluster actors mqtt"),
     (
         "services",
-        "core storage cluster actors mqtt pki history media sinks notify web",
+        "core storage cluster actors mqtt engine pki history media sinks notify web",
     ),
     ("http", "core actors mqtt pki history media services macros"),
     (
         "node",
-        "core storage cluster actors mqtt pki history media sinks web services http ctl",
+        "core storage cluster actors mqtt engine pki history media sinks web services http ctl",
     ),
     ("edge-python", "edge"),
     ("loadtest", "core testbed"),
     ("chaos", "core testbed"),
+    (
+        "sim",
+        "core storage cluster actors mqtt engine chaos entropy",
+    ),
     ("tests", "core testbed"),
 ];
 
@@ -140,6 +145,29 @@ fn a_feature_has_at_most_one_folder_in_each_layer() {
                 let is_allowed = LAYERS.contains(&layer) || layer.contains("tests");
                 assert!(is_allowed, "{name} is outside the folders of {feature}");
             }
+        }
+    }
+}
+
+/// A thread would make a run of the simulation depend on the scheduler.
+#[test]
+fn simulated_crates_use_the_spawn_blocking_of_storage() {
+    let crates = [
+        "cluster/src",
+        "actors/src",
+        "node/mqtt/src",
+        "node/engine/src",
+    ];
+    for path in sources() {
+        let name = path.strip_prefix(root()).unwrap().to_str().unwrap();
+        if crates.iter().any(|folder| name.starts_with(folder)) && !name.contains("tests") {
+            let text = fs::read_to_string(&path).unwrap();
+            let mut imports = text.split("use tokio::").skip(1);
+            let is_imported =
+                imports.any(|rest| rest.split(';').next().unwrap().contains("spawn_blocking"));
+            let is_called =
+                text.contains("task::spawn_blocking") || text.contains(".spawn_blocking");
+            assert!(!is_imported && !is_called, "{name}");
         }
     }
 }

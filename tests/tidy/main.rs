@@ -150,9 +150,7 @@ fn collect_literals(before: &str, of: impl Fn(&Path) -> bool) -> BTreeSet<String
 #[test]
 fn chaos_tests_cover_every_crash_point() {
     let points = collect_literals(concat!("crash::", "point(\""), |_| true);
-    let tried = collect_literals("    \"", |path| {
-        path.ends_with("chaos/src/cluster/points.rs")
-    });
+    let tried = collect_literals("    \"", |path| path.ends_with("chaos/src/crash_points.rs"));
     assert_eq!(points, tried);
     assert!(points.len() >= 40, "{points:?}");
 }

@@ -98,7 +98,7 @@ pub(super) async fn survey(
         }
         Ok(groups)
     };
-    let counted = tokio::task::spawn_blocking(read).await;
+    let counted = umbel_storage::spawn_blocking(read).await;
     counted.unwrap_or(Err(Refused::Stopping))
 }
 

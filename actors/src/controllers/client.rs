@@ -7,7 +7,6 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
-use tokio::task::spawn_blocking;
 use umbel_core::{
     controllers::{
         Change, Edit, Group, Id, Import, ImportError, Key, MissingKey, Plan, PlanResult, Record,
@@ -15,6 +14,7 @@ use umbel_core::{
     },
     ids::ShardId,
 };
+use umbel_storage::spawn_blocking;
 
 use super::rpc::{ReadRecords, ScanGroups, WriteRecords};
 use crate::{

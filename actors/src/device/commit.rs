@@ -5,6 +5,7 @@ use std::time::Duration;
 use umbel_core::backoff::{Backoff, Jitter};
 use umbel_storage::{
     ledger::ProposeError,
+    simulation::Bug,
     table::{Operation, Write},
 };
 
@@ -72,6 +73,9 @@ impl CommandContext<'_> {
 
     /// Commits a barrier, after which no earlier write can still be in flight.
     pub(super) async fn commit_barrier(&self) -> Result<(), Refused> {
+        if Bug::NoBarrier.is_planted() {
+            return Ok(());
+        }
         let barrier = records::barrier(self.slot.id());
         self.shard
             .common

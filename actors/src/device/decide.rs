@@ -10,7 +10,7 @@ use umbel_core::{
     shadow::{self, Shadow, ShadowKind},
     time::Timestamp,
 };
-use umbel_storage::{crash, table::Write};
+use umbel_storage::{crash, simulation::Bug, table::Write};
 
 use super::{
     CommandResult, Expired, Responder, Work, adopt,
@@ -97,6 +97,7 @@ impl CommandContext<'_> {
     async fn work(&self, work: Work, call: Option<Call>, hot: &mut DeviceCache) -> CommandResult {
         self.ensure_loaded(hot).await?;
         if let Some(call) = call
+            && !Bug::NoDeduplication.is_planted()
             && let Some(outcome) = self.applied_before(&call)?
         {
             return self.replay_response(&call.id, outcome, work, hot).await;
@@ -311,6 +312,12 @@ impl CommandContext<'_> {
         let is_end = matches!(input, Input::Disconnect(_));
         let rules = self.shard.common.rules_for(&input);
         let mut change = device::handle(self.slot.id(), record, input, now, &rules);
+        if Bug::ReusedEpoch.is_planted()
+            && is_end
+            && let RecordChange::Put(record) = &mut change.record
+        {
+            Arc::make_mut(record).epoch.0 -= 1;
+        }
         if is_end
             && matches!(change.record, RecordChange::Keep)
             && record.is_some_and(|record| self.shard.has_published(record.since))

@@ -18,11 +18,12 @@ mod shadow_quota;
 mod stale_connection;
 pub(crate) mod sync;
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, ActorRuntime, SpawnErr};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tracing::debug;
 use umbel_core::{
     device::{Input, Reply},

@@ -189,7 +189,7 @@ impl LocalFleet {
             }
             Ok(found)
         };
-        let read = tokio::task::spawn_blocking(read).await;
+        let read = umbel_storage::spawn_blocking(read).await;
         read.unwrap_or(Err(Refused::Stopping))
     }
 

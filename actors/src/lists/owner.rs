@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tokio::task::spawn_blocking;
 use umbel_core::lists::{Content, ListId};
+use umbel_storage::spawn_blocking;
 use umbel_storage::table::Write;
 
 use super::{

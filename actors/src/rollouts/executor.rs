@@ -6,7 +6,7 @@ use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc, time::Durat
 use futures_util::{FutureExt as _, future::join_all};
 use metrics::counter;
 use tokio::{
-    task::{JoinSet, spawn_blocking, yield_now},
+    task::{JoinSet, yield_now},
     time::{Instant, sleep},
 };
 use umbel_core::{
@@ -169,7 +169,7 @@ impl Executor<'_> {
     async fn load(&self, term: Term) -> Result<TermState, Refused> {
         let _settled = self.writer.lock(self.shard).await?;
         let shard = Arc::clone(self.shard);
-        let tracker = spawn_blocking(move || rows::load(&shard)).await;
+        let tracker = umbel_storage::spawn_blocking(move || rows::load(&shard)).await;
         let tracker = tracker.unwrap_or(Err(Refused::Stopping))?;
         *self.shard.executions.sites.lock() = SiteIndex::from_executions(tracker.open());
         Ok(TermState {

@@ -43,7 +43,7 @@ impl LocalFleet {
             total.truncate(Tally::VALUES_MAX);
             Ok(total)
         };
-        tokio::task::spawn_blocking(read)
+        umbel_storage::spawn_blocking(read)
             .await
             .unwrap_or(Err(Refused::Stopping))
     }

@@ -1,10 +1,11 @@
 //! Command admission and dispatch: wakes device actors on demand and puts idle ones to sleep.
 
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::MutexGuard;
 use ractor::ActorId;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use umbel_core::{ids::ClientId, time::Tick};
 
 use super::{

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::time::timeout;
 use umbel_core::{
     ids::{DeviceId, Term},
     query::{Field, Value},
@@ -75,7 +75,8 @@ impl SiteTaskRunner {
         self.cache_mark(Some(mark));
         self.store(mark).await?;
         let (shard, party, devices) = (Arc::clone(&self.shard), self.party.clone(), self.devices());
-        let everything = spawn_blocking(move || build_full_sync(&shard, &party, devices)).await;
+        let everything =
+            umbel_storage::spawn_blocking(move || build_full_sync(&shard, &party, devices)).await;
         commit(
             &self.shard,
             self.term,

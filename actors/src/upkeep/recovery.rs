@@ -17,6 +17,7 @@ use umbel_core::{
 };
 use umbel_storage::{
     crash,
+    simulation::Bug,
     table::{Operation, Pairs, Table, Write},
 };
 
@@ -275,6 +276,7 @@ async fn commit(
         adopt::record(shard, &slot, Some(&before), (&change, is_stored), now);
         for effect in effects {
             match effect {
+                Effect::PublishWill { .. } if Bug::LostWill.is_planted() => {},
                 Effect::PublishWill { epoch, message } => {
                     wills.push(((slot.id().clone(), epoch), message));
                 },

@@ -9,6 +9,7 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use futures_util::FutureExt as _;
 use tokio::time::sleep;
+use umbel_chaos::crash_points::POINTS;
 use umbel_testbed::{Network, SlowDisk};
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
     downtime::FaultRecord,
     network_faults::Impairment,
     nodes::{Nodes, Shard},
-    points::POINTS,
     resource_faults,
     schedule::{Kind, Step},
 };

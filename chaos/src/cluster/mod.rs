@@ -18,7 +18,6 @@ mod namespace;
 mod network_faults;
 mod nodes;
 mod plan;
-mod points;
 mod resource_faults;
 mod rollouts;
 mod schedule;
@@ -98,7 +97,7 @@ pub(crate) struct Options {
     #[arg(long, default_value_t = 0)]
     pause_ms: u64,
     /// Crash points that the `crash-point` fault uses in turn. Default: all.
-    #[arg(long, value_delimiter = ',', value_parser = points::known)]
+    #[arg(long, value_delimiter = ',', value_parser = umbel_chaos::crash_points::known)]
     points: Vec<&'static str>,
     /// Maximum duration of a fault in milliseconds, at least 300. Also the time before each node is upgraded.
     #[arg(long, default_value_t = 4000)]

@@ -27,6 +27,7 @@ use tokio::sync::{Mutex as AsyncMutex, Semaphore, oneshot, watch};
 use umbel_core::ids::{ShardId, Term};
 use umbel_storage::{
     log::{GroupId, GroupLog},
+    simulation::Bug,
     state::State,
 };
 
@@ -70,7 +71,7 @@ impl GroupDeps {
     /// and is erased again.
     pub(crate) async fn erase(&self, shard: ShardId) -> Result<(), String> {
         let state = Arc::clone(&self.state);
-        tokio::task::spawn_blocking(move || state.erase(shard))
+        umbel_storage::spawn_blocking(move || state.erase(shard))
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error| error.to_string())?;
@@ -170,7 +171,7 @@ impl Group {
                 had_leader,
                 probation,
                 sole_voter,
-            } = tokio::task::spawn_blocking(move || opening.open())
+            } = umbel_storage::spawn_blocking(move || opening.open())
                 .await
                 .map_err(|error| Damage::new(format!("recovery ended: {error}")))??;
             let machine = Arc::new(machine);
@@ -265,7 +266,8 @@ impl Group {
         }
         let leader = self.leased_leader()?;
         let term = types::owner_term(leader);
-        (term == self.machine.applied_term()).then_some(Term(term))
+        (term == self.machine.applied_term() || Bug::ServeBeforeCatchUp.is_planted())
+            .then_some(Term(term))
     }
 
     /// Returns `true` if this node is the leader and has not yielded, regardless of the lease.
@@ -286,7 +288,7 @@ impl Group {
         let members = server.membership_config.membership();
         let speaks = !self.leads_on_probation(leader, members)
             && self.lease.holds(leader, members, BootInstant::now());
-        speaks.then_some(leader)
+        (speaks || Bug::NoLeaseCheck.is_planted()).then_some(leader)
     }
 
     /// Waits until a sole voter owns the shard or the group stops. Returns immediately if there are

@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use umbel_storage::{
     crash,
     log::{GroupId, GroupLog, LogError, Meta, WriteCallback},
+    simulation::Bug,
 };
 
 use crate::raft::{
@@ -336,7 +337,12 @@ impl RaftLogStorage<Types> for LogStore {
         // nothing, and lets a full disk be waited out.
         crash::point("append.before");
         let outcome = self
-            .durably(|log, done| log.append(self.group, encoded.clone(), done))
+            .durably(|log, mut done| {
+                if Bug::NoLogSync.is_planted() {
+                    std::mem::replace(&mut done, Box::new(drop))(Ok(()));
+                }
+                log.append(self.group, encoded.clone(), done);
+            })
             .await;
         crash::point("append.saved");
         match outcome {

@@ -277,7 +277,7 @@ impl Machine {
         work: impl FnOnce(&dyn State) -> Result<T, StateError> + Send + 'static,
     ) -> Result<T, StateError> {
         let state = Arc::clone(&self.state);
-        tokio::task::spawn_blocking(move || work(state.as_ref()))
+        umbel_storage::spawn_blocking(move || work(state.as_ref()))
             .await
             .unwrap_or_else(|error| Err(StateError::Io(format!("state task ended: {error}"))))
     }

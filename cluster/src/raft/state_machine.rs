@@ -9,7 +9,7 @@ use openraft::{
     AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, SnapshotMeta, StorageIOError,
     storage::RaftStateMachine,
 };
-use umbel_storage::{Write, crash, state::StateError};
+use umbel_storage::{Write, crash, simulation::Bug, state::StateError};
 
 use crate::{
     codec::{self, Batch},
@@ -50,6 +50,9 @@ impl StateMachine {
             match decode_writes(&entry) {
                 Ok(None) => verdicts.push(Verdict::Fenced),
                 Ok(Some(mut writes)) => {
+                    if Bug::SkippedEntry.is_planted() {
+                        pending.writes.clear();
+                    }
                     pending.weight += codec::weight(&writes);
                     pending.writes.append(&mut writes);
                     verdicts.push(Verdict::Applied);

@@ -3,21 +3,24 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::task::JoinHandle;
-use umbel_actors::{FleetRouter, ports::Clock};
+use umbel_actors::ports::Clock;
 use umbel_cluster::{
-    ClockOffsets, Owners,
-    control::Kind,
+    ClockOffsets,
     gossip::Gossip,
     link::{Transport, tcp::TcpTransport},
     meta::{CatalogStore, Freshness, Meta, MetaConfig, RevocationStore, ShardGroups},
 };
 use umbel_core::time::Timestamp;
-use umbel_mqtt::broker::{self, Broker, peers};
+use umbel_engine::{
+    Member,
+    drain::{self, Drainer},
+    peers::FleetHandler,
+};
+use umbel_mqtt::broker::Broker;
 use umbel_services::{
     cluster::{
         self, ClusterService, ControlPlane, HandoverProgress, LocalNode, MetaControlPlane,
         SnapshotReaders, Standalone, UsageLog,
-        peers::{BrokerPeers, FleetHandler, FleetPeers, serve_broker},
     },
     identity::AccessControl,
 };
@@ -25,7 +28,6 @@ use umbel_storage::{Ledger, memory::OneNode, nodes::Nodes};
 
 use super::{
     disk::{Disk, LocalIdentity, exit_fatally},
-    drain::{self, Drainer},
     engine::Engine,
     error::StartError,
     link::{Link, MembershipSync},
@@ -44,7 +46,7 @@ pub(super) struct Cluster {
     pub(super) freshness: Arc<Freshness>,
     started_at: Timestamp,
     /// Serves fleet requests from other nodes.
-    fleet_door: Option<FleetHandler>,
+    pub(super) fleet_handler: Option<FleetHandler>,
     /// `None` on a standalone node.
     linked: Option<ClusterComponents>,
 }
@@ -80,7 +82,7 @@ impl Cluster {
             revocations: Arc::new(revocations),
             freshness: Freshness::standalone(),
             started_at: now,
-            fleet_door: None,
+            fleet_handler: None,
             linked: None,
         })
     }
@@ -94,23 +96,16 @@ impl Cluster {
     ) -> Result<Self, StartError> {
         let clock = Arc::clone(system) as Arc<dyn Clock>;
         let transport = Arc::clone(&link.transport) as Arc<dyn Transport>;
-        let owners = Owners::start(
-            Arc::clone(&disk.shards),
-            Arc::clone(&transport),
+        let shared = Arc::clone(&clock);
+        let Member {
+            nodes,
+            meta,
+            clocks,
+        } = Member::start(
+            &disk.shards,
+            &transport,
             &link.control,
-        );
-        let nodes = Arc::clone(&owners) as Arc<dyn Nodes>;
-        let (wall, shared) = (Arc::clone(&clock), Arc::clone(&clock));
-        let clocks = ClockOffsets::start(
-            Arc::clone(&transport),
-            Arc::clone(&nodes),
-            &link.control,
-            (Arc::new(move || wall.wall()), system.cluster()),
-        );
-        let meta = Meta::start(
-            Arc::new(ShardGroups(Arc::clone(&disk.shards))),
-            transport,
-            Arc::clone(&nodes),
+            (&clock, system.cluster()),
             MetaConfig {
                 init: link.identity.init_command(&link.profile),
                 profile: link.profile.clone(),
@@ -119,8 +114,6 @@ impl Cluster {
                 fatal: Arc::new(|why: String| exit_fatally(&why)),
             },
         )?;
-        owners.follow(meta.watch());
-        link.control.register(Kind::Meta, meta.handler());
         let bootstrap = config
             .cluster
             .link
@@ -151,7 +144,7 @@ impl Cluster {
             revocations: Arc::new(meta.revocations()),
             freshness: Freshness::start(&meta, &link.control, config.cluster.leaderless_max),
             started_at: clock.wall(),
-            fleet_door: None,
+            fleet_handler: None,
             linked: Some(ClusterComponents {
                 transport: link.transport,
                 gossip,
@@ -163,7 +156,7 @@ impl Cluster {
         })
     }
 
-    fn transport(&self) -> Option<Arc<dyn Transport>> {
+    pub(super) fn transport(&self) -> Option<Arc<dyn Transport>> {
         let linked = self.linked.as_ref()?;
         Some(Arc::clone(&linked.transport) as Arc<dyn Transport>)
     }
@@ -186,51 +179,6 @@ impl Cluster {
     fn clocks(&self) -> Option<Arc<ClockOffsets>> {
         let linked = self.linked.as_ref()?;
         Some(Arc::clone(&linked.clocks))
-    }
-
-    /// Creates a broker that is connected to its peers, if any.
-    pub(super) fn broker(
-        &self,
-        config: broker::Config,
-        ledger: &Arc<dyn Ledger>,
-        clock: &Arc<dyn Clock>,
-    ) -> Arc<Broker> {
-        let (ledger, clock) = (Arc::clone(ledger), Arc::clone(clock));
-        let nodes = Arc::clone(&self.nodes);
-        match self.transport() {
-            Some(transport) => Broker::new(
-                config,
-                ledger,
-                clock,
-                nodes,
-                Arc::new(BrokerPeers(transport)),
-            ),
-            None => Broker::new(config, ledger, clock, nodes, Arc::new(peers::NoPeers)),
-        }
-    }
-
-    /// Returns the transport to the fleets of other nodes.
-    pub(super) fn fleet_peers(&self) -> Arc<dyn umbel_actors::ports::Peers> {
-        match self.transport() {
-            Some(transport) => Arc::new(FleetPeers(transport)),
-            None => Arc::new(umbel_actors::ports::NoPeers),
-        }
-    }
-
-    /// Serves this node's broker and fleet to peers, and starts watching for a drain request.
-    pub(super) fn serve(
-        &mut self,
-        config: &Config,
-        disk: &Disk,
-        broker: &Arc<Broker>,
-        router: &FleetRouter,
-    ) {
-        let Some(transport) = self.transport() else {
-            return;
-        };
-        serve_broker(&transport, broker);
-        self.fleet_door = Some(FleetHandler::open(&transport, router.clone()));
-        self.start_drainer(config, disk, broker);
     }
 
     /// Creates the operator service and serves it to peers.
@@ -265,7 +213,7 @@ impl Cluster {
     }
 
     /// Starts the task that moves clients to other nodes when an operator drains this one.
-    fn start_drainer(&mut self, config: &Config, disk: &Disk, broker: &Arc<Broker>) {
+    pub(super) fn start_drainer(&mut self, config: &Config, disk: &Disk, broker: &Arc<Broker>) {
         let Some(linked) = &mut self.linked else {
             return;
         };
@@ -315,8 +263,8 @@ impl Cluster {
     /// Announces the shutdown to peers and disconnects. Call this before stopping the shards, so
     /// that peers do not wait for this node in between.
     pub(super) async fn leave(self) {
-        if let Some(door) = &self.fleet_door {
-            door.close();
+        if let Some(handler) = &self.fleet_handler {
+            handler.close();
         }
         let Some(linked) = self.linked else { return };
         linked.follower.abort();

@@ -1,14 +1,11 @@
-//! Starts the fleet and the broker and connects them to each other.
+//! Starts the engine, and attaches history, media, streams and sinks to it.
 
 use std::{sync::Arc, time::Duration};
 
-use umbel_actors::{
-    FleetRouter, GatewayTasks, LocalFleet, Running, Timing,
-    ports::{Clock, Outbox},
-    tasks::TaskHandle,
-};
+use umbel_actors::{FleetRouter, ports::Clock, tasks::TaskHandle};
 use umbel_cluster::meta::Source;
 use umbel_core::streams::SinkPort;
+use umbel_engine::EngineConfig;
 use umbel_mqtt::broker::{self, Broker};
 use umbel_services::{
     events::LocalMedia, history::LocalHistory, identity::AccessControl, sinks::SinkRunner, streams,
@@ -21,14 +18,12 @@ use crate::config::Config;
 /// Everything that serves devices.
 pub(super) struct Engine {
     pub(super) broker: Arc<Broker>,
-    /// Keeps the router alive. The broker holds only a weak reference.
     pub(super) router: Arc<FleetRouter>,
     pub(super) sinks: SinkRunner,
     pub(super) history: LocalHistory,
     pub(super) media: LocalMedia,
     media_rounds: [TaskHandle; 2],
-    rounds: GatewayTasks,
-    running: Running,
+    core: umbel_engine::Engine,
     _streams: TaskHandle,
     _load_shedding: [TaskHandle; 2],
 }
@@ -43,21 +38,26 @@ impl Engine {
         (clock, access): (&Arc<dyn Clock>, &Arc<AccessControl>),
     ) -> Result<Self, StartError> {
         let ledger = Arc::clone(&disk.shards) as Arc<dyn Ledger>;
-        let broker = cluster.broker(settings::broker(config), &ledger, clock);
+        let settings = EngineConfig {
+            broker: settings::broker(config),
+            fleet: settings::fleet(config),
+        };
+        let core =
+            umbel_engine::Engine::new(settings, ledger, &cluster.nodes, cluster.transport(), clock)
+                .await?;
+        let (broker, router) = (Arc::clone(&core.broker), Arc::clone(&core.router));
         broker.require_lease(Arc::clone(access) as Arc<dyn broker::CatalogLease>);
         let judge = Arc::clone(access);
         broker.set_will_authorizer(Box::new(move |client, session| {
             judge.policy_of(client, session)
         }));
-        let outbox = Arc::clone(&broker) as Arc<dyn Outbox>;
-        let nodes = Arc::clone(&cluster.nodes);
-        let (settings, time) = (settings::fleet(config, broker.shedder()), Arc::clone(clock));
-        let (fleet, running) = LocalFleet::start(settings, ledger, nodes, outbox, time).await?;
-        let history =
-            LocalHistory::start(config.history.clone(), &config.node.data_dir, &fleet, clock)
-                .map_err(StartError::History)?;
-        let timing = Timing::default().scaled(config.cluster.timeout_scale);
-        let (router, rounds) = FleetRouter::start(fleet, cluster.fleet_peers(), timing);
+        let history = LocalHistory::start(
+            config.history.clone(),
+            &config.node.data_dir,
+            router.local(),
+            clock,
+        )
+        .map_err(StartError::History)?;
         let shards = disk.shards.shards();
         let media = LocalMedia::start(
             settings::media(config),
@@ -66,22 +66,15 @@ impl Engine {
             clock,
         );
         let (media, media_rounds) = media.map_err(StartError::Media)?;
-        let router = Arc::new(router);
         let cache = || cluster.freshness.cache(Source::Catalog);
         let streams = streams::follow(&cluster.catalog, &router, cache());
-        broker.attach(Arc::new(Arc::downgrade(&router)));
         let known = (&cluster.catalog, &cluster.nodes);
         let sinks =
             SinkRunner::start(&settings::sinks(config), known, &broker, clock, cache()).await;
         router.attach_sinks(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);
-        if cluster.is_standalone() {
-            recover_standalone(router.local(), &broker).await?;
-        } else {
-            router.local().recover().await;
-            broker.start();
-            cluster.serve(config, disk, &broker, &router);
-        }
-        broker.start_maintenance();
+        let handler = core.serve().await;
+        cluster.fleet_handler = handler.map_err(|panic| StartError::Open(panic.to_string()))?;
+        cluster.start_drainer(config, disk, &broker);
         Ok(Self {
             _load_shedding: overload::start(config.memory, &broker),
             broker,
@@ -90,8 +83,7 @@ impl Engine {
             history,
             media,
             media_rounds,
-            rounds,
-            running,
+            core,
             _streams: streams,
         })
     }
@@ -99,31 +91,11 @@ impl Engine {
     /// Finishes in-flight work and stops.
     pub(super) async fn stop(self, patience: Duration) {
         drop(self.media_rounds);
-        self.rounds.shutdown().await;
         let began = std::time::Instant::now();
-        self.running.shutdown(patience).await;
+        self.core.stop(patience).await;
         self.sinks
             .stop(patience.saturating_sub(began.elapsed()))
             .await;
         self.history.stop().await;
     }
-}
-
-/// Recovers stored state before the first connection is accepted.
-async fn recover_standalone(fleet: &LocalFleet, broker: &Arc<Broker>) -> Result<(), StartError> {
-    let recovering = Arc::clone(broker);
-    tokio::task::spawn_blocking(move || recovering.recover())
-        .await
-        .map_err(|panic| StartError::Open(panic.to_string()))?;
-    fleet.recover().await;
-    let (known, recovered) = (fleet.clone(), Arc::clone(broker));
-    tokio::task::spawn_blocking(move || {
-        recovered.end_orphans(|client| {
-            let view = known.client(client).ok()?;
-            Some(view.is_some_and(|view| view.record.session.is_some()))
-        })
-    })
-    .await
-    .map_err(|panic| StartError::Open(panic.to_string()))?;
-    Ok(())
 }

@@ -6,7 +6,6 @@ mod cgroup;
 mod cluster;
 mod disk;
 mod disk_space;
-mod drain;
 mod edges;
 mod endpoints;
 mod engine;

@@ -1,6 +1,6 @@
 //! Derives the settings of each component from the configuration.
 
-use umbel_actors::{LoadShedder, Timing};
+use umbel_actors::Timing;
 use umbel_core::{configurations::ConfigDelivery, device, ids::NodeId};
 use umbel_mqtt::broker;
 use umbel_services::{
@@ -123,7 +123,7 @@ fn delivery_settings(config: &Config) -> ConfigDelivery {
     }
 }
 
-pub(super) fn fleet(config: &Config, shedder: &LoadShedder) -> umbel_actors::Config {
+pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
     let mut rules = device::Rules {
         grace: config.actors.reconnect_grace,
         forget_unproven: config.devices.forget_unproven_after,
@@ -142,7 +142,6 @@ pub(super) fn fleet(config: &Config, shedder: &LoadShedder) -> umbel_actors::Con
     );
     umbel_actors::Config {
         timeout_scale,
-        shedder: shedder.clone(),
         resync_within: timeout_scale.apply(defaults.resync_within),
         connect_within: Timing::default().scaled(timeout_scale).deadline * 3 / 4,
         configurations_per_second: config.configurations.devices_per_second,

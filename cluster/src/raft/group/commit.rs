@@ -8,7 +8,7 @@ use openraft::{
     error::{ClientWriteError, RaftError},
 };
 use tokio::time::{Instant, timeout};
-use umbel_storage::ProposeError;
+use umbel_storage::{ProposeError, simulation::Bug};
 
 use super::Group;
 use crate::raft::types::{Payload, Verdict};
@@ -53,9 +53,8 @@ impl Group {
             if let Ok(outcome) = timeout(self.config.heartbeat, &mut write).await {
                 break outcome;
             }
-            if cfg!(feature = "plant-ack-alone") {
-                // Planted bug for `umbel-chaos cluster`: acknowledges before a quorum has the
-                // entry.
+            if cfg!(feature = "plant-ack-alone") || Bug::EarlyAcknowledgement.is_planted() {
+                // Planted bug: acknowledges before a quorum has the entry.
                 return Ok(());
             }
             if let Some(leader) = self.leased_leader() {

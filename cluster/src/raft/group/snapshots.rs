@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use tokio::{sync::oneshot, task::spawn_blocking, time::timeout};
+use tokio::{sync::oneshot, time::timeout};
 use umbel_storage::{crash, log::Meta, snapshot::Snapshot};
 
 use super::{Group, stopped};
@@ -56,7 +56,7 @@ impl Group {
     /// Size of the latest snapshot. Zero if there is none, or if it is unreadable.
     pub(crate) async fn snapshot_bytes(&self) -> u64 {
         let latest = self.machine.latest_snapshot();
-        let size = spawn_blocking(move || Some(latest?.source().ok()?.length()));
+        let size = umbel_storage::spawn_blocking(move || Some(latest?.source().ok()?.length()));
         size.await.ok().flatten().unwrap_or(0)
     }
 

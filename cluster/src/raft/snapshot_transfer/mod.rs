@@ -177,7 +177,7 @@ impl Sender {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {
-    tokio::task::spawn_blocking(work)
+    umbel_storage::spawn_blocking(work)
         .await
         .map_err(|error| error.to_string())
 }

@@ -9,7 +9,7 @@ use umbel_core::{
     message::Message,
     rollouts::execution::Obsolete,
 };
-use umbel_storage::PeerError;
+use umbel_storage::{PeerError, simulation::Bug};
 
 use super::{
     Broker,
@@ -56,6 +56,9 @@ impl Outbox for Broker {
         if self.common.is_standalone() || gateway == self.common.nodes.me() || gateway == NodeId(0)
         {
             self.connections.evict_local(client, epoch, reason);
+            return;
+        }
+        if Bug::NoEviction.is_planted() {
             return;
         }
         let evict = words::RouteNotification::Evict {

@@ -12,7 +12,12 @@ mod tests;
 use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use thiserror::Error;
-use tokio::{net::TcpSocket, task::JoinHandle, time::timeout};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpSocket,
+    task::JoinHandle,
+    time::timeout,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::accept::AcceptLoop;
@@ -21,7 +26,13 @@ pub(crate) use self::{
     half_open::{HalfOpen, HalfOpenSlot},
     registry::{Registry, SlotIndex},
 };
-use crate::{admission::BrokerAdmission, driver::Admission, edge::ServerContext, peer::ListenerId};
+use crate::{
+    admission::BrokerAdmission,
+    connection::{ConnectionTask, open},
+    driver::Admission,
+    edge::ServerContext,
+    peer::{ListenerId, Peer},
+};
 
 /// Length of the kernel's accept queue, which absorbs connection storms.
 const BACKLOG: u32 = 4_096;
@@ -128,6 +139,18 @@ pub fn start(
     edge: &Arc<ServerContext<BrokerAdmission>>,
 ) -> Result<Listeners<BrokerAdmission>, ListenError> {
     Listeners::start(configs, edge)
+}
+
+/// Serves a client whose stream needs no handshake, as in the simulation.
+pub async fn serve_stream<S>(stream: S, peer: Peer, edge: Arc<ServerContext<BrokerAdmission>>)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let permit = Arc::clone(&edge.connections).try_acquire_owned();
+    let admitted = edge.half_open.admit(Some(peer.address.ip()), edge.now());
+    if let (Ok(permit), Some(admitted)) = (permit, admitted) {
+        ConnectionTask::new(Box::pin(open(stream, peer, edge, admitted)), permit).await;
+    }
 }
 
 impl<G> fmt::Debug for Listeners<G> {

@@ -3,7 +3,6 @@
 mod control_plane;
 pub(crate) mod handover;
 mod model;
-pub mod peers;
 mod rebalance;
 pub(crate) mod removal;
 mod report;

@@ -175,6 +175,10 @@ impl Router {
         if receivers.len() > 1 {
             receivers.sort_unstable_by_key(|receiver| Arc::as_ptr(&receiver.mailbox).addr());
             receivers.dedup_by(Receiver::absorb);
+            if umbel_storage::simulation::hooks().is_some() {
+                // Addresses differ between two runs of a seed.
+                receivers.sort_by_key(|one| (one.mailbox.client().clone(), one.mailbox.epoch()));
+            }
         }
         receivers
     }

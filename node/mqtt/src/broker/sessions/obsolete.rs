@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tokio::task::spawn_blocking;
 use umbel_core::rollouts::execution::Obsolete;
+use umbel_storage::spawn_blocking;
 
 use super::Sessions;
 use crate::broker::{

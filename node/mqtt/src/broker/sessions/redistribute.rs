@@ -237,16 +237,16 @@ impl Sessions {
         let writes = [Table::Subscription, Table::Inbound]
             .map(|table| Write::delete_prefix(table, rows::prefix(home.client())));
         let receipt = self.propose_for(&home, writes.into());
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+        if tokio::runtime::Handle::try_current().is_err() {
             return; // the next owner of the shard finds them
-        };
+        }
         let cleared = start(Box::pin(async move { Outcome::from(receipt.await) }));
         let (settler, ticket) = Ticket::pair();
         self.clearing
             .add(home.client(), cleared.and(Pending::Waiting(ticket)));
         self.leftovers.hold_row(home.client());
         let sessions = Arc::clone(self);
-        drop(runtime.spawn_blocking(move || {
+        drop(umbel_storage::spawn_blocking(move || {
             let gone = sessions.triage_rows(&home, &rows);
             sessions.leftovers.release_row(home.client());
             drop(gone.then(|outcome| {

@@ -46,7 +46,7 @@ impl Sessions {
     pub(crate) fn start_maintenance(self: &Arc<Self>) {
         if !self.homes.is_following() {
             let sessions = Arc::clone(self);
-            drop(tokio::task::spawn_blocking(move || {
+            drop(umbel_storage::spawn_blocking(move || {
                 for shard in (0..sessions.common.ledger.shards()).map(ShardId) {
                     sessions.adopt_sessions(shard);
                 }
@@ -174,7 +174,7 @@ async fn sweep(sessions: &Weak<Sessions>, cursor: &mut Option<String>) -> TaskRe
         return Ok(Next::Stop);
     };
     let mut after = cursor.take();
-    let pass = tokio::task::spawn_blocking(move || (sessions.sweep(&mut after), after));
+    let pass = umbel_storage::spawn_blocking(move || (sessions.sweep(&mut after), after));
     let (backlog, next) = pass.await?;
     let has_more = next.is_some() || backlog != Backlog::default();
     *cursor = next;

@@ -6,10 +6,11 @@ use futures_util::future::join_all;
 use umbel_actors::ports::BoxFuture;
 use umbel_cluster::link::Service;
 use umbel_core::{cluster::Release, ids::NodeId};
+use umbel_engine::peers::send_request;
 use umbel_storage::nodes::Reachability;
 
 use super::{NodeRequest, NodeResponse, WireRequest, server::dispatch};
-use crate::cluster::{ClusterService, peers::send_request};
+use crate::cluster::ClusterService;
 
 /// The result of a call to several nodes.
 pub(crate) struct Replies<T> {

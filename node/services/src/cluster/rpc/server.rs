@@ -9,12 +9,10 @@ use umbel_cluster::{
     wire,
 };
 use umbel_core::ids::NodeId;
+use umbel_engine::peers::refused;
 
 use super::{NodeRequest, NodeResponse, NodeRpc as _};
-use crate::cluster::{
-    peers::refused,
-    service::{ClusterService, LocalNode},
-};
+use crate::cluster::service::{ClusterService, LocalNode};
 
 /// Registers the RPC handler.
 pub fn serve(transport: &Arc<dyn Transport>, cluster: &ClusterService) {

@@ -98,7 +98,7 @@ impl Sessions {
         if is_taken_up {
             self.end_orphans_of(shard).await;
             let sessions = Arc::clone(&self);
-            drop(tokio::task::spawn_blocking(move || sessions.adopt_sessions(shard)).await);
+            drop(umbel_storage::spawn_blocking(move || sessions.adopt_sessions(shard)).await);
             return;
         }
         // The next check retries if this node still owns the shard.
@@ -130,7 +130,7 @@ impl Sessions {
 
     async fn recover_in(self: &Arc<Self>, shard: ShardId, term: Term) -> Option<Recovered> {
         let sessions = Arc::clone(self);
-        let queues = tokio::task::spawn_blocking(move || sessions.read_queues(shard))
+        let queues = umbel_storage::spawn_blocking(move || sessions.read_queues(shard))
             .await
             .ok()?;
         if !queues.is_whole {
@@ -149,7 +149,7 @@ impl Sessions {
             Err(_) => return None,
         }
         let sessions = Arc::clone(self);
-        tokio::task::spawn_blocking(move || {
+        umbel_storage::spawn_blocking(move || {
             let mut found = Recovered::default();
             sessions.recover_shard(shard, term, queues, &mut found);
             found

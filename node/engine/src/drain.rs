@@ -31,18 +31,18 @@ const SHARD_MOVE_TIMEOUT: Duration = Duration::from_mins(2);
 const TRANSFER_CONCURRENCY: usize = 8;
 
 /// Moves clients to other nodes when an operator drains this one.
-pub(super) struct Drainer {
-    pub(super) meta: Arc<Meta>,
-    pub(super) nodes: Arc<dyn Nodes>,
-    pub(super) shards: Arc<Shards>,
-    pub(super) broker: Arc<Broker>,
+pub struct Drainer {
+    pub meta: Arc<Meta>,
+    pub nodes: Arc<dyn Nodes>,
+    pub shards: Arc<Shards>,
+    pub broker: Arc<Broker>,
     /// Clients per second.
-    pub(super) rate: u32,
+    pub rate: u32,
 }
 
 impl Drainer {
     /// Spawns the task, which runs until aborted.
-    pub(super) fn start(self) -> JoinHandle<()> {
+    pub fn start(self) -> JoinHandle<()> {
         tokio::spawn(self.run())
     }
 
@@ -128,7 +128,7 @@ fn is_draining(map: &ClusterMap, node: NodeId) -> bool {
 
 /// Transfers every shard that this node owns to another voter, to avoid elections when it stops.
 /// Shards not transferred in time hold an election.
-pub(super) async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, within: Duration) {
+pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, within: Duration) {
     let owned: Vec<ShardId> = shards
         .hosted()
         .into_iter()

@@ -1,6 +1,6 @@
 //! The named crash points. `tests/tidy` checks this list against the sources.
 
-pub(super) const POINTS: &[&str] = &[
+pub const POINTS: &[&str] = &[
     "actor.adopted",
     "actor.persist.after",
     "actor.persist.before",
@@ -57,7 +57,7 @@ pub(super) const POINTS: &[&str] = &[
 ];
 
 /// The point of this name.
-pub(super) fn known(name: &str) -> Result<&'static str, String> {
+pub fn known(name: &str) -> Result<&'static str, String> {
     let point = POINTS.iter().find(|point| **point == name);
     point
         .copied()

@@ -1,0 +1,82 @@
+//! The clients. They reach random nodes, as through a load balancer, and record what they see.
+
+mod connection;
+mod devices;
+mod queues;
+mod shadows;
+mod socket;
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
+
+use parking_lot::Mutex;
+use rand::seq::IteratorRandom as _;
+use tokio::{sync::watch, task::JoinSet, time::sleep};
+use umbel_actors::ports::BoxFuture;
+use umbel_chaos::history::History;
+use umbel_core::ids::NodeId;
+
+pub(crate) use self::devices::read_presence;
+use crate::{machine::Process, node::Node, settings::GRACE, trace};
+
+/// Devices with a shadow and commands. They are connected at the end.
+const MANAGED_DEVICES: [&str; 2] = ["device-a", "device-b"];
+/// Devices that reconnect often, and may stay away.
+const ROAMING_DEVICES: [&str; 3] = ["device-x", "device-y", "device-z"];
+
+#[derive(Default)]
+pub(crate) struct Clients {
+    pub(crate) processes: Mutex<BTreeMap<NodeId, Arc<Process>>>,
+    pub(crate) history: History,
+    /// Set after the last fault. Each client then completes one more operation.
+    pub(crate) stopping: watch::Sender<bool>,
+}
+
+impl Clients {
+    fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    fn pick_process(&self) -> Option<Arc<Process>> {
+        let processes = self.processes.lock();
+        let listening = processes
+            .values()
+            .filter(|process| process.node.get().is_some());
+        listening.choose(&mut rand::rng()).cloned()
+    }
+
+    /// Runs a request on a random node, as its HTTP API would. `None` if no response arrives.
+    pub(crate) async fn call<T: Send + 'static>(
+        &self,
+        request: impl for<'a> FnOnce(&'a Node) -> BoxFuture<'a, T> + Send + 'static,
+    ) -> Option<T> {
+        let process = self.pick_process()?;
+        let task = process.handle.clone().spawn(async move {
+            let response = request(process.node.get()?).await;
+            (!process.has_crashed()).then_some(response)
+        });
+        task.await.ok()?
+    }
+}
+
+/// Starts all clients. Returns the tasks that end after [`Clients::stopping`] is set.
+pub(crate) async fn start(clients: Arc<Clients>) -> JoinSet<()> {
+    clients.history.edit(|events| events.grace = GRACE);
+    queues::start_subscribers(&clients).await;
+    let mut load = JoinSet::new();
+    for topic in [queues::ORDERED, queues::SHARED] {
+        load.spawn(queues::publish(Arc::clone(&clients), topic));
+    }
+    for device in MANAGED_DEVICES {
+        tokio::spawn(devices::run(Arc::clone(&clients), device, false));
+        load.spawn(devices::send_commands(Arc::clone(&clients), device));
+        load.spawn(shadows::run(Arc::clone(&clients), device));
+    }
+    for device in ROAMING_DEVICES {
+        tokio::spawn(devices::run(Arc::clone(&clients), device, true));
+    }
+    load
+}
+
+async fn pause(millis: Range<u64>) {
+    sleep(trace::random_millis(millis)).await;
+}

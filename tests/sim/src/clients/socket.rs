@@ -1,0 +1,75 @@
+//! The byte stream between a client and a node.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
+use umbel_mqtt::{
+    listener::serve_stream,
+    peer::{ListenerId, Peer, Transport},
+};
+
+use crate::machine::Process;
+
+/// Returns the client's end. A paused node accepts it later, as from the kernel's backlog.
+pub(super) fn connect(process: &Arc<Process>) -> Option<DuplexStream> {
+    let (client, stream) = duplex(1 << 20);
+    let peer = Peer {
+        address: ([192, 0, 2, rand::random()], 1024).into(),
+        target: None,
+        listener: ListenerId::new("mqtt"),
+        transport: Transport::Tcp,
+        certificates: None,
+    };
+    let socket = ServerSocket {
+        stream,
+        process: Arc::clone(process),
+    };
+    process.handle.spawn(serve_stream(
+        socket,
+        peer,
+        Arc::clone(&process.node.get()?.server),
+    ));
+    Some(client)
+}
+
+/// Sends nothing after its process has crashed.
+struct ServerSocket {
+    stream: DuplexStream,
+    process: Arc<Process>,
+}
+
+impl AsyncRead for ServerSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for ServerSocket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        if self.process.has_crashed() {
+            return Poll::Pending;
+        }
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}

@@ -1,0 +1,86 @@
+//! The checks that run after each step.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use umbel_core::ids::{NodeId, ShardId, Term};
+use umbel_storage::{State as _, state::Digest};
+
+use crate::{machine::Process, settings::Settings, trace};
+
+#[derive(Default)]
+pub(crate) struct Invariants {
+    /// The latest owner of each shard.
+    pub(crate) owners: BTreeMap<ShardId, (Term, NodeId)>,
+    /// The state after each log index, as its first replica had it.
+    digests: BTreeMap<(ShardId, u64), Digest>,
+    checked: BTreeMap<(NodeId, ShardId), u64>,
+}
+
+impl Invariants {
+    /// All `processes` must have run up to the same time.
+    pub(crate) fn check<'a>(
+        &mut self,
+        processes: impl Iterator<Item = &'a Arc<Process>>,
+        settings: Settings,
+    ) {
+        let mut leases = BTreeMap::new();
+        for process in processes {
+            let (Some(node), id) = (process.node.get(), process.id) else {
+                continue;
+            };
+            for status in process.enter(|| node.shards.status()) {
+                let shard = status.shard;
+                if let Some(term) = status.term {
+                    self.check_owner(shard, (term, id));
+                    if let Some(other) = leases.insert(shard, id) {
+                        trace::violation(format_args!(
+                            "G2: nodes {other} and {id} hold a lease for shard {shard}"
+                        ));
+                    }
+                }
+                if status.queued > settings.cluster(id).limits.queue_commands_max {
+                    trace::violation(format_args!(
+                        "G9: node {id} queues {} writes for shard {shard}",
+                        status.queued
+                    ));
+                }
+                if let Some(why) = status.quarantined {
+                    trace::violation(format_args!(
+                        "node {id} quarantines shard {shard} on an intact disk: {why}"
+                    ));
+                }
+                if self.checked.insert((id, shard), status.applied) != Some(status.applied) {
+                    self.check_replica(process, shard);
+                }
+            }
+        }
+    }
+
+    fn check_owner(&mut self, shard: ShardId, (term, node): (Term, NodeId)) {
+        match self.owners.insert(shard, (term, node)) {
+            Some(previous) if previous == (term, node) => {},
+            Some((newer, other)) if newer >= term => trace::violation(format_args!(
+                "G2: node {node} serves shard {shard} in {term:?}, after node {other} in {newer:?}"
+            )),
+            _ => trace::event(format_args!("node {node} owns shard {shard}")),
+        }
+    }
+
+    fn check_replica(&mut self, process: &Process, shard: ShardId) {
+        let Ok(mark) = process.disk.state.applied(shard) else {
+            return;
+        };
+        trace::hash(&mark.index.to_le_bytes());
+        if *self
+            .digests
+            .entry((shard, mark.index))
+            .or_insert(mark.digest)
+            != mark.digest
+        {
+            let (node, index) = (process.id, mark.index);
+            trace::violation(format_args!(
+                "G1: the replica of shard {shard} on node {node} differs at index {index}"
+            ));
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Starts a node with the functions that `umbel node` uses, without sockets, files and services.
+
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+
+use anyhow::Result;
+use parking_lot::Mutex;
+use umbel_actors::ports::{BoxFuture, Clock};
+use umbel_cluster::{Control, Shards, begin_boot, link::Transport, meta::MetaConfig};
+use umbel_core::{
+    cluster::{Addresses, ClusterCa, ClusterId, Init, Profile, Roles, Secret},
+    device::Kind,
+    ids::{ClientId, NodeId},
+    policy::{Context, Policy},
+};
+use umbel_engine::{Engine, Member, drain::Drainer};
+use umbel_mqtt::{
+    admission::BrokerAdmission,
+    authenticate::{AuthError, Authenticator, Credentials, Identity},
+    edge::ServerContext,
+    limits::Limits,
+};
+
+use crate::{
+    machine::{self, EPOCH, Process},
+    network::{Endpoint, Network},
+    settings::Settings,
+    trace,
+};
+
+pub(crate) struct Node {
+    pub(crate) shards: Arc<Shards>,
+    pub(crate) member: Member,
+    pub(crate) engine: Engine,
+    pub(crate) server: Arc<ServerContext<BrokerAdmission>>,
+}
+
+/// Runs until the process is killed. `peers` is the address book until the node has a cluster map.
+pub(crate) async fn run(
+    process: Arc<Process>,
+    network: Arc<Mutex<Network>>,
+    settings: Settings,
+    peers: BTreeSet<NodeId>,
+) -> Result<()> {
+    let (id, disk, is_founder) = (process.id, &process.disk, trace::now() == Duration::ZERO);
+    let (clock, fatal) = (
+        Arc::clone(&process) as Arc<dyn Clock>,
+        Arc::new(machine::fail),
+    );
+    tokio::spawn(Arc::clone(disk).sync_forever());
+    let boot = begin_boot(disk.as_ref()).await?;
+    let transport: Arc<dyn Transport> = Endpoint::listen(&network, &process, boot);
+    let control = Control::start(transport.as_ref());
+    let config = umbel_cluster::Config {
+        boot: Some(boot),
+        ..settings.cluster(id)
+    };
+    let (log, state) = (Arc::clone(disk), Arc::new(disk.state.clone()));
+    let shards = Shards::start(
+        config,
+        log,
+        state,
+        Some(Arc::clone(&transport)),
+        Arc::clone(&fatal) as _,
+    )
+    .await?;
+    if is_founder {
+        shards.bootstrap().await?;
+        shards.settled().await;
+    }
+    let shared = Arc::clone(&clock);
+    let config = MetaConfig {
+        init: is_founder.then(|| init(id, settings.shards)),
+        profile: profile(id),
+        moving_max: 4,
+        clock: Arc::new(move || shared.shared()),
+        fatal,
+    };
+    let member = Member::start(
+        &shards,
+        &transport,
+        &control,
+        (&clock, Arc::clone(&process.shared_time)),
+        config,
+    )?;
+    let mut maps = member.meta.watch();
+    tokio::spawn(async move {
+        maps.mark_changed();
+        while maps.changed().await.is_ok() {
+            let members: BTreeSet<_> = maps.borrow().members().map(|(id, _)| id).collect();
+            network
+                .lock()
+                .set_address_book(id, if members.is_empty() { &peers } else { &members });
+        }
+    });
+    let engine = Engine::new(
+        settings.engine(),
+        Arc::clone(&shards) as _,
+        &member.nodes,
+        Some(transport),
+        &clock,
+    )
+    .await?;
+    let _handler = engine.serve().await?;
+    let drainer = Drainer {
+        meta: Arc::clone(&member.meta),
+        nodes: Arc::clone(&member.nodes),
+        shards: Arc::clone(&shards),
+        broker: Arc::clone(&engine.broker),
+        rate: 10,
+    };
+    let _drainer = drainer.start();
+    let admission = BrokerAdmission::new(Arc::clone(&engine.broker), Arc::new(ByClientId));
+    let server = ServerContext::new(Arc::new(admission), clock, Limits::default());
+    let fleet = engine.router.local().clone();
+    process.node.get_or_init(|| Node {
+        shards,
+        member,
+        engine,
+        server,
+    });
+    fleet.adopt_rollouts(Arc::default());
+    fleet.run_executions().await;
+    Ok(())
+}
+
+pub(crate) fn profile(id: NodeId) -> Profile {
+    let address = SocketAddr::new(std::net::Ipv6Addr::from(u128::from(id.0)).into(), 7400);
+    Profile {
+        addresses: Addresses {
+            link: address,
+            gossip: address,
+            client: None,
+        },
+        zone: String::new(),
+        roles: Roles::default(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}
+
+/// The simulated network has no TLS and no gossip, so nothing reads the keys.
+fn init(node: NodeId, shards: u16) -> Init {
+    Init {
+        cluster: ClusterId(1),
+        shards,
+        authority: ClusterCa {
+            certificate: vec![0],
+            key: Secret::new(vec![0]),
+        },
+        gossip_key: Secret::new(vec![0; 32]),
+        node,
+        profile: profile(node),
+        created_at: EPOCH,
+    }
+}
+
+/// Allows everything. A client is a device if its ID starts with `device`.
+struct ByClientId;
+
+impl Authenticator for ByClientId {
+    fn identify<'a>(
+        &'a self,
+        credentials: Credentials<'a>,
+    ) -> BoxFuture<'a, Result<Identity, AuthError>> {
+        Box::pin(async move {
+            let client =
+                ClientId::parse(credentials.client_id).map_err(|_invalid| AuthError::ClientId)?;
+            let device = client
+                .as_device()
+                .filter(|id| id.as_str().starts_with("device"));
+            Ok(Identity {
+                kind: if device.is_some() {
+                    Kind::Device
+                } else {
+                    Kind::App
+                },
+                device,
+                principal: client.to_string(),
+                policy: Policy::open().compile(&Context::new(client.clone())),
+                client,
+                until: None,
+                profile: None,
+            })
+        })
+    }
+}

@@ -1,0 +1,69 @@
+//! The size of the cluster and its settings, as the seed chooses them.
+
+use std::time::Duration;
+
+use rand::{random_bool, random_range};
+use umbel_core::ids::NodeId;
+use umbel_engine::EngineConfig;
+
+use crate::trace;
+
+/// Shorter than the default, so that some faults outlast it.
+pub(crate) const GRACE: Duration = Duration::from_secs(8);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    pub(crate) nodes: u64,
+    pub(crate) shards: u16,
+    /// The time that each machine runs before the next one. It is also the minimum network latency.
+    pub(crate) step: Duration,
+    tiny_queues: bool,
+    frequent_snapshots: bool,
+    short_lived_actors: bool,
+}
+
+impl Settings {
+    pub(crate) fn choose() -> Self {
+        let choose = |name, probability| {
+            let is_on = random_bool(probability);
+            trace::count(format_args!("setting: {name}"), is_on.into());
+            is_on
+        };
+        Self {
+            nodes: if choose("five nodes", 0.25) { 5 } else { 3 },
+            shards: random_range(1..=3),
+            step: Duration::from_millis(if choose("short steps", 0.1) { 2 } else { 10 }),
+            tiny_queues: choose("tiny queues", 0.25),
+            frequent_snapshots: choose("frequent snapshots", 0.5),
+            short_lived_actors: choose("short-lived actors", 0.3),
+        }
+    }
+
+    pub(crate) fn cluster(self, node: NodeId) -> umbel_cluster::Config {
+        let mut config = umbel_cluster::Config::new(node, self.shards);
+        if self.tiny_queues {
+            config.limits.queue_commands_max = 4;
+            config.limits.batch_commands_max = 2;
+        }
+        if self.frequent_snapshots {
+            config.snapshots.entries = 20;
+            config.snapshots.tail_entries = 1;
+            config.snapshots.peer_tail_entries = 2;
+        }
+        config
+    }
+
+    pub(crate) fn engine(self) -> EngineConfig {
+        let mut config = EngineConfig::default();
+        config.fleet.rules.grace = GRACE;
+        if self.tiny_queues {
+            config.fleet.device_in_flight_max = 2;
+            config.broker.inflight_max = 1;
+            config.broker.queue_messages_max = 8;
+        }
+        if self.short_lived_actors {
+            config.fleet.sleep_after = Duration::from_millis(100);
+        }
+        config
+    }
+}
