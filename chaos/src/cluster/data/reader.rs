@@ -5,7 +5,7 @@ use std::{
     fs,
 };
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
 use super::{
@@ -66,6 +66,8 @@ impl Reader<'_> {
         let paths = self.load.journal.writes(DataKind::Attachment).into_keys();
         for (path, up) in paths.zip(live.iter().cycle()) {
             let response = up.request("GET", &path, None, String::new()).await?;
+            // An unavailable node takes seconds to reject each request, so do not try the rest.
+            ensure!(response.status < 500, "GET {path}: {}", response.text());
             if response.body == content(&path).as_bytes() {
                 keys.insert(path);
             }
