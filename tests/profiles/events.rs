@@ -209,7 +209,6 @@ fn a_full_store_is_reported_and_retention_frees_space() {
 
 #[test]
 #[ignore = "system: needs rclone"]
-#[expect(clippy::too_many_lines, reason = "one scenario")]
 fn files_go_to_an_s3_store_that_checks_signatures() {
     let store = S3Server::start();
     let bucket = store.bucket();

@@ -105,7 +105,7 @@ impl Archive {
                 FileHeader::History { .. } => self.history_files += u64::from(is_complete),
                 FileHeader::Media(_) => self.media_files += u64::from(is_complete),
                 FileHeader::Damaged { origin, path } => {
-                    self.damaged.push(format!("{path} of node {origin}"))
+                    self.damaged.push(format!("{path} of node {origin}"));
                 },
             }
             self.next = Some(self.frames.next()?);

@@ -246,7 +246,7 @@ impl MembershipSync {
             .map(|(_, node)| node.profile.addresses.gossip)
             .collect();
         self.gossip.set_contacts(places).await;
-        if self.identity.renew(map, self.clock.shared()) {
+        if includes_join(map, &self.identity) && self.identity.renew(map, self.clock.shared()) {
             self.on_identity_changed().await;
         }
         if let Err(error) = self.renew_certificate(map).await {
@@ -339,15 +339,21 @@ async fn propose(meta: &Meta, change: Command, subject: &str) {
     }
 }
 
+/// A new node first replays maps from before its join. They can lack the current meta leader, and
+/// the node would never catch up if it dropped its link to that leader.
+fn includes_join(map: &ClusterMap, identity: &ClusterIdentity) -> bool {
+    map.nodes.contains_key(&identity.node)
+}
+
 /// Builds the candidate addresses of each peer: the latest from gossip first, then the one in the
-/// map. Until there is a map, the addresses saved by the last run are used.
+/// map. Until the map has this node, the addresses saved by the last run are used.
 fn build_address_book(
     identity: &ClusterIdentity,
     map: &ClusterMap,
     heard: &[Member],
 ) -> BTreeMap<NodeId, Vec<String>> {
     let mut places: BTreeMap<NodeId, Vec<SocketAddr>> = BTreeMap::new();
-    let is_known = map.identity.is_some();
+    let is_known = includes_join(map, identity);
     for member in heard.iter().filter(|member| member.alive) {
         // Gossip is only a hint. Once there is a map, ignore nodes that are not in it.
         if !is_known || map.nodes.contains_key(&member.node) {
@@ -377,7 +383,21 @@ fn build_address_book(
 
 #[cfg(test)]
 mod tests {
+    use umbel_core::{cluster::Identity, time::Timestamp};
+
     use super::*;
+
+    #[test]
+    fn a_map_from_before_the_join_does_not_remove_the_known_peers() {
+        let (folder, now) = (tempfile::tempdir().unwrap(), Timestamp::from_millis(1_800_000_000_000));
+        let mut identity = ClusterIdentity::init(folder.path(), NodeId(9), 1, now).unwrap();
+        identity.peers = vec![(NodeId(8), ([127, 0, 0, 1], 7400).into())];
+        let map = ClusterMap {
+            identity: Some(Identity { cluster: identity.cluster, shards: 1, created_at: now }),
+            ..ClusterMap::default()
+        };
+        assert!(build_address_book(&identity, &map, &[]).contains_key(&NodeId(8)));
+    }
 
     #[test]
     fn a_release_is_three_numbers() {

@@ -1,5 +1,5 @@
 //! Runs the production code of a cluster on a simulated clock, network and disk. One seed determines
-//! a whole run. See `docs/design/simulation.md`, and start reading at `scenario.rs`.
+//! a whole run. See `docs/simulation.md`, and start reading at `scenario.rs`.
 #![expect(
     clippy::print_stdout,
     clippy::print_stderr,

@@ -34,7 +34,7 @@ pub(crate) struct Node {
     pub(crate) server: Arc<ServerContext<BrokerAdmission>>,
 }
 
-/// Runs until the process is killed. `peers` is the address book until the node has a cluster map.
+/// Runs until the process is killed. `peers` is the address book until the node is in its cluster map.
 pub(crate) async fn run(
     process: Arc<Process>,
     network: Arc<Mutex<Network>>,
@@ -89,7 +89,7 @@ pub(crate) async fn run(
             let members: BTreeSet<_> = maps.borrow().members().map(|(id, _)| id).collect();
             network
                 .lock()
-                .set_address_book(id, if members.is_empty() { &peers } else { &members });
+                .set_address_book(id, if members.contains(&id) { &members } else { &peers });
         }
     });
     let engine = Engine::new(

@@ -49,6 +49,7 @@ pub struct Extras {
 }
 
 impl Extras {
+    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

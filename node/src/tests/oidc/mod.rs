@@ -234,7 +234,7 @@ fn anna(groups: &Value) -> Value {
 async fn oidc_login_creates_a_user_and_updates_its_roles() {
     let provider = Provider::start(Key::rsa()).await;
     provider.state.lock().person = anna(&json!(["others", "/fleet/support"]));
-    let house = Fixture::start(&provider.issuer).await;
+    let house = Box::pin(Fixture::start(&provider.issuer)).await;
     let mut browser = house.browser();
     let come = browser.log_in().await;
     assert_eq!(come.status, StatusCode::OK, "{come:?}");
@@ -288,7 +288,7 @@ async fn oidc_login_creates_a_user_and_updates_its_roles() {
 async fn invalid_or_replayed_logins_are_rejected() {
     let provider = Provider::start(Key::curve()).await;
     provider.state.lock().person = anna(&json!(["admins"]));
-    let house = Fixture::start(&provider.issuer).await;
+    let house = Box::pin(Fixture::start(&provider.issuer)).await;
     for (lie, why) in [
         (TokenFault::Nonce, "another login"),
         (TokenFault::Audience, "another client"),
@@ -364,7 +364,7 @@ async fn provider_outage_is_reported_and_password_login_still_works() {
     let provider = Provider::start(Key::curve()).await;
     provider.state.lock().person = anna(&json!(["admins"]));
     let issuer = provider.issuer.clone();
-    let house = Fixture::start(&issuer).await;
+    let house = Box::pin(Fixture::start(&issuer)).await;
     let mut browser = house.browser();
     let sent = browser.get("/api/v1/login/oidc").await;
     let (_, query) = sent.location.split_once('?').expect("a query");

@@ -13,7 +13,7 @@ use umbel_core::{
     catalog::Catalog,
     device::Presence,
     ids::ClientId,
-    rollouts::{Delivery, Invocation, Request},
+    rollouts::execution::{Delivery, Invocation, Request},
 };
 
 use super::{

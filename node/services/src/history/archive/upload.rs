@@ -122,7 +122,7 @@ impl Uploader {
                     self.archive
                         .bucket
                         .upload((name, index), (&path, source), file)
-                        .await?
+                        .await?;
                 },
                 Snapshot::Deleted => {},
                 Snapshot::Damaged => damaged.push(path),
