@@ -13,8 +13,8 @@ use umbel_storage::nodes::Reachability;
 use super::rpc::FindPublishedWills;
 use crate::{bookkeeping::wills::WillId, router::Inner};
 
-/// Upper bound for an in-flight will publication, which takes eight seconds if a subscriber's shard
-/// has no owner. A dead node is detected after three seconds.
+/// Outlasts a publication that waits for an election. A will that takes longer is published again.
+/// A dead node is detected after three seconds.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Wills per request, at 40 bytes each.

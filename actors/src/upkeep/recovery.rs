@@ -8,6 +8,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
+use futures_util::{StreamExt as _, stream};
 use tracing::warn;
 use umbel_core::{
     device::{self, DeviceRecord, Effect, GatewayStatus, Input, RecordChange},
@@ -291,6 +292,9 @@ async fn commit(
     Ok(wills)
 }
 
+/// A will can wait a minute for the shard of one subscriber, which must not delay the other wills.
+const WILL_CONCURRENCY: usize = 256;
+
 /// Publishes wills that may still be unpublished. Runs in the background, because their subscribers
 /// may be in shards that are recovered later.
 fn publish_wills(shard: &Arc<Shard>, term: Term, wills: Wills) {
@@ -305,13 +309,16 @@ fn publish_wills(shard: &Arc<Shard>, term: Term, wills: Wills) {
         if let Some(gateways) = shard.common.gateways() {
             published.extend(gateways.published_elsewhere(ids).await);
         }
-        for (id, message) in wills {
-            if !published.contains(&id) && !publish_one(&shard, term, &id, message).await {
-                return;
+        let (shard, published) = (&shard, &published);
+        let publish = |(id, message): (WillId, Message)| async move {
+            if published.contains(&id) || publish_one(shard, term, &id, message).await {
+                let (client, epoch) = id;
+                shard.set_alarm(&client, Duration::ZERO, Alarm::WillPublished(epoch));
             }
-            let (client, epoch) = id;
-            shard.set_alarm(&client, Duration::ZERO, Alarm::WillPublished(epoch));
-        }
+        };
+        stream::iter(wills)
+            .for_each_concurrent(WILL_CONCURRENCY, publish)
+            .await;
     });
 }
 

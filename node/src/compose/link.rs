@@ -389,11 +389,18 @@ mod tests {
 
     #[test]
     fn a_map_from_before_the_join_does_not_remove_the_known_peers() {
-        let (folder, now) = (tempfile::tempdir().unwrap(), Timestamp::from_millis(1_800_000_000_000));
+        let (folder, now) = (
+            tempfile::tempdir().unwrap(),
+            Timestamp::from_millis(1_800_000_000_000),
+        );
         let mut identity = ClusterIdentity::init(folder.path(), NodeId(9), 1, now).unwrap();
         identity.peers = vec![(NodeId(8), ([127, 0, 0, 1], 7400).into())];
         let map = ClusterMap {
-            identity: Some(Identity { cluster: identity.cluster, shards: 1, created_at: now }),
+            identity: Some(Identity {
+                cluster: identity.cluster,
+                shards: 1,
+                created_at: now,
+            }),
             ..ClusterMap::default()
         };
         assert!(build_address_book(&identity, &map, &[]).contains_key(&NodeId(8)));

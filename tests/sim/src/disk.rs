@@ -1,6 +1,14 @@
 //! The in-memory stores, with syncs that take time and crashes that lose unsynced writes.
 
-use std::{collections::VecDeque, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -25,11 +33,14 @@ pub(crate) struct Disk {
     durable: MemoryLog,
     unsynced: Mutex<VecDeque<(Change, WriteCallback)>>,
     written: Notify,
+    has_writer: AtomicBool,
 }
 
 impl Disk {
-    /// Does the work of the log's writer thread.
+    /// Does the work of the log's writer thread. Until it runs, writes are durable immediately,
+    /// because start-up blocks its thread on them.
     pub(crate) async fn sync_forever(self: Arc<Self>) {
+        self.has_writer.store(true, Ordering::Relaxed);
         loop {
             self.written.notified().await;
             let count = self.unsynced.lock().len();
@@ -80,6 +91,9 @@ impl Disk {
         );
         if let Ok(Err(error)) = outcome.try_recv() {
             return done(Err(error));
+        }
+        if !self.has_writer.load(Ordering::Relaxed) {
+            return change(&self.durable, done);
         }
         self.unsynced.lock().push_back((Box::new(change), done));
         self.written.notify_one();

@@ -32,7 +32,7 @@ use tracing_subscriber::{filter::Targets, fmt, prelude::*};
 use umbel_storage::simulation::Bug;
 
 /// Real time. A deadlock or a busy loop stops the simulated clock.
-const RUN_TIMEOUT: Duration = Duration::from_mins(10);
+const RUN_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Simulate a cluster under faults, and check its guarantees.
 #[derive(Parser)]

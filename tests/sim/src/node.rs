@@ -46,7 +46,6 @@ pub(crate) async fn run(
         Arc::clone(&process) as Arc<dyn Clock>,
         Arc::new(machine::fail),
     );
-    tokio::spawn(Arc::clone(disk).sync_forever());
     let boot = begin_boot(disk.as_ref()).await?;
     let transport: Arc<dyn Transport> = Endpoint::listen(&network, &process, boot);
     let control = Control::start(transport.as_ref());
@@ -63,6 +62,7 @@ pub(crate) async fn run(
         Arc::clone(&fatal) as _,
     )
     .await?;
+    tokio::spawn(Arc::clone(disk).sync_forever());
     if is_founder {
         shards.bootstrap().await?;
         shards.settled().await;
@@ -87,9 +87,14 @@ pub(crate) async fn run(
         maps.mark_changed();
         while maps.changed().await.is_ok() {
             let members: BTreeSet<_> = maps.borrow().members().map(|(id, _)| id).collect();
-            network
-                .lock()
-                .set_address_book(id, if members.contains(&id) { &members } else { &peers });
+            network.lock().set_address_book(
+                id,
+                if members.contains(&id) {
+                    &members
+                } else {
+                    &peers
+                },
+            );
         }
     });
     let engine = Engine::new(

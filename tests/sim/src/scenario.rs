@@ -14,7 +14,7 @@ use crate::{
     world::World,
 };
 
-const FAULT_PHASE: Duration = Duration::from_secs(25);
+const FAULT_PHASE: Duration = Duration::from_secs(28);
 /// The bound for each kind of progress after the last fault.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -190,7 +190,7 @@ impl Batch {
             rows,
             ..
         } = group;
-        let again = (self.patience == RetryPolicy::WhileBusy).then(|| writes.clone());
+        let again = self.patience.retries().then(|| writes.clone());
         let receipt = queues.propose(shard, term, writes);
         let committed = start(Box::pin(async move {
             let mut outcome = receipt.await;

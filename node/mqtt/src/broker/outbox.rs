@@ -14,13 +14,15 @@ use umbel_storage::{PeerError, simulation::Bug};
 use super::{
     Broker,
     common::Common,
+    metrics::{self, DropReason},
     peers::{PeerNotification, routes as words},
     retry::RetryPolicy,
+    ticket::Outcome,
 };
 
 impl Outbox for Broker {
     /// Routes the message before returning, so that subscribers see calls in order. The future is
-    /// the commit. Retries while a shard is busy, because wills and deltas are not resent.
+    /// the commit. Retries while a shard is busy, because events and deltas are not resent.
     fn publish(&self, message: Arc<Message>) -> BoxFuture<'static, ()> {
         let mut message = Arc::unwrap_or_clone(message);
         // Documents carry the local time of their owner.
@@ -46,7 +48,13 @@ impl Outbox for Broker {
         if self.common.nodes.oldest_release() >= Release::V0_2 {
             will.epoch = epoch;
         }
-        self.publish(Arc::new(will))
+        will.received_at = self.common.now();
+        let routed = self.routing.route(will, RetryPolicy::Will);
+        Box::pin(async move {
+            if routed.outcome().await == Outcome::Unavailable {
+                metrics::dropped(DropReason::NodeUnreachable, 1);
+            }
+        })
     }
 
     /// An unreachable gateway is harmless: the epoch fences its connection, and it is notified when

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::ticket::Outcome;
+
 /// The reaction to a busy shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
@@ -11,12 +13,28 @@ pub(crate) enum RetryPolicy {
     /// so a lasting failure disconnects them. A message for a full shared subscription is therefore
     /// dropped, as for any other subscriber.
     NeverLegacyClient,
-    /// Retry for a while. Used for the cluster's own messages, such as wills and deltas, which are
+    /// Retry for a while. Used for the cluster's own messages, such as events and deltas, which are
     /// never resent. Waiting delays only the device concerned.
     WhileBusy,
+    /// Like [`Self::WhileBusy`], but also outlasts a lost quorum or a full disk. A subscriber has no
+    /// other way to get a will.
+    Will,
 }
 
 impl RetryPolicy {
+    /// Returns whether the broker retries while a shard is busy.
+    pub(crate) const fn retries(self) -> bool {
+        matches!(self, Self::WhileBusy | Self::Will)
+    }
+
+    /// Maps the failures after which a message waits for its shard to [`Outcome::Unavailable`].
+    pub(crate) const fn classify(self, outcome: Outcome) -> Outcome {
+        match (self, outcome) {
+            (Self::Will, Outcome::QuotaExceeded) => Outcome::Unavailable,
+            _ => outcome,
+        }
+    }
+
     /// The retry attempts, which total two seconds with [`Self::pause`]. A full queue drains in a
     /// tenth of that, and a waiter occupies capacity in the fleet.
     pub(crate) const fn attempts() -> std::ops::Range<u32> {
@@ -29,6 +47,7 @@ impl RetryPolicy {
         match self {
             Self::Never | Self::NeverLegacyClient => Duration::from_secs(2),
             Self::WhileBusy => Duration::from_secs(6),
+            Self::Will => Duration::from_mins(1),
         }
     }
 

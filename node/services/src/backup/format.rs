@@ -49,7 +49,10 @@ pub struct Extras {
 }
 
 impl Extras {
-    #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde passes a reference"
+    )]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -137,7 +137,8 @@ impl Connections {
         let request = self.build_connect_request(&connect, &identity, &peer, &terms);
         let opened = match fleet.connect(client.clone(), request).await {
             Ok(opened) => opened,
-            Err(FleetError::Superseded) => Opened::SUPERSEDED,
+            // Otherwise the session may exist, and a CONNACK that denies it makes the client discard its state.
+            Err(FleetError::Superseded) if connect.clean_start => Opened::SUPERSEDED,
             Err(error) => return Err(reason_of(error)),
         };
         let window = connect

@@ -62,7 +62,7 @@ impl Routing {
         patience: RetryPolicy,
     ) -> Pending {
         let is_kept = matches!(&kept, Pending::Ready(outcome) if outcome.is_done());
-        if is_kept || patience != RetryPolicy::WhileBusy || self.common.is_standalone() {
+        if is_kept || !patience.retries() || self.common.is_standalone() {
             return kept;
         }
         let (routing, message) = (Arc::clone(self), message.clone());
@@ -167,7 +167,7 @@ impl Routing {
                     .quota_exceeded(&client, &message.topic, quota, limit);
             }
         })?;
-        let again = (patience == RetryPolicy::WhileBusy).then(|| message.clone());
+        let again = patience.retries().then(|| message.clone());
         let routing = Arc::clone(self);
         Ok(start(Box::pin(async move {
             let mut tries = RetryPolicy::attempts();
@@ -203,5 +203,5 @@ impl Routing {
 /// Returns whether the message is never resent. Such a message is delivered even if the retained
 /// store is full.
 pub(crate) fn is_never_resent(message: &Message, patience: RetryPolicy) -> bool {
-    message.qos == Qos::AtMostOnce || patience == RetryPolicy::WhileBusy
+    message.qos == Qos::AtMostOnce || patience.retries()
 }

@@ -2,7 +2,7 @@
 
 use umbel_actors::ports::Outbox;
 use umbel_core::{
-    ids::ShardId,
+    ids::{SessionEpoch, ShardId},
     message::{Message, Qos},
 };
 use umbel_storage::{Ledger, ProposeError, Table};
@@ -67,4 +67,23 @@ async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
         got.extend(heard.into_iter().filter(|got| got.qos > 0));
     }
     assert_eq!(payloads(&got), ["1", "2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn g6_a_will_reaches_a_persistent_session_after_a_full_disk_or_a_lost_quorum() {
+    let net = TestCluster::new(3).await;
+    let mut monitor = net.connect(3, durable(&net.name_at(1, "monitor"))).await;
+    subscribe(&mut monitor, "wills", Qos::AtLeastOnce).await;
+    net.converged().await;
+    for error in [ProposeError::StorageFull, ProposeError::NotOwner] {
+        for node in [1, 2] {
+            net.ledger.refuse(Some(error));
+            let will = message("wills", "offline", Qos::AtLeastOnce);
+            let published = net.broker(node).publish_will(SessionEpoch(1), will.into());
+            tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+            net.ledger.refuse(None);
+            published.await;
+            assert_eq!(payloads(&take(&mut monitor, 1).await), ["offline"]);
+        }
+    }
 }

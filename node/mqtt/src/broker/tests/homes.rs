@@ -416,3 +416,15 @@ async fn clients_in_a_reconnect_storm_get_their_messages() {
         client.lose_connection().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_overtaken_connect_does_not_report_its_session_as_absent() {
+    let net = TestCluster::new(3).await;
+    let _first = net.connect(2, durable("reader")).await;
+    *net.node(1).fleet.connect_error.lock() = Some(crate::broker::fleet::FleetError::Superseded);
+    let refused = net.try_connect(1, durable("reader")).await.err();
+    assert_eq!(
+        refused.map(|ack| ack.reason),
+        Some(ReasonCode::ServerUnavailable)
+    );
+}

@@ -210,17 +210,17 @@ async fn drain_queue(routing: Weak<Routing>, awaited: RetryTarget) {
                 .iter()
                 .map(|(letter, pieces)| {
                     let answer = routing.redeliver(awaited, letter, *pieces);
-                    (letter.id.count, *pieces, answer)
+                    (letter.id.count, letter.patience, *pieces, answer)
                 })
                 .collect();
             (changes, sent)
         };
         let mut outcomes = Vec::with_capacity(sent.len());
-        for (count, pieces, answer) in sent {
+        for (count, policy, pieces, answer) in sent {
             outcomes.push(RetryOutcome {
                 count,
                 pieces,
-                outcome: outcome_of(answer.await),
+                outcome: policy.classify(outcome_of(answer.await)),
             });
         }
         let is_stuck = outcomes

@@ -97,7 +97,7 @@ impl Envelope {
             clean: part.clean,
             shards: part.shards.clone(),
             own: part.own,
-            is_patient: self.patience == RetryPolicy::WhileBusy,
+            is_patient: self.patience.retries(),
         }
     }
 }
@@ -274,6 +274,21 @@ impl RetryQueues {
                 lane.bytes -= bytes;
                 *total -= bytes;
                 lane.waiting.remove(&answer.count);
+            }
+        }
+        // Wills can fill every batch for a minute. The messages behind them still fail in time.
+        if let (RetryTarget::Owner(_), Some(last)) = (awaited, answers.last())
+            && last.outcome == Outcome::Unavailable
+        {
+            for (_, expired) in lane
+                .waiting
+                .extract_if(last.count + 1.., |_, waiting| waiting.until <= now)
+            {
+                let bytes = cost(&expired.letter.message);
+                lane.bytes -= bytes;
+                *total -= bytes;
+                let settlers = expired.settlers.into_iter();
+                done.extend(settlers.map(|(_, settler)| (settler, Outcome::Unavailable)));
             }
         }
         let goes_on = !lane.waiting.is_empty();

@@ -197,7 +197,7 @@ impl Routing {
             let outcome = match self.topic_owner(&message.topic) {
                 Some(node) if node == me => self.retain_local(&message, patience).outcome().await,
                 Some(node) => {
-                    let is_patient = patience == RetryPolicy::WhileBusy;
+                    let is_patient = patience.retries();
                     let ask = build_retain_request(Arc::clone(&message), is_patient);
                     match self
                         .common

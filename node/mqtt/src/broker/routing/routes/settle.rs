@@ -20,6 +20,7 @@ use crate::broker::{
         PeerResponse,
         routes::{self as words, DeliveryOutcome, OwnTopicScope},
     },
+    retry::RetryPolicy,
     routing::Routing,
     ticket::{Outcome, Pending},
 };
@@ -66,7 +67,7 @@ impl Routing {
             let routing = &self;
             async move {
                 let mut failed = Failed::default();
-                let mut outcome = pending.outcome().await;
+                let mut outcome = letter.patience.classify(pending.outcome().await);
                 if outcome == Outcome::Unavailable {
                     outcome = Outcome::NoMatch;
                     failed.add(shard, Recipients::SESSIONS);
@@ -85,7 +86,8 @@ impl Routing {
                     let mut failed = Failed::default();
                     let answer = answer.await;
                     let is_lost = answer.is_err() && !part.volatile().is_none();
-                    let mut outcome = evaluate_response(&part, answer, &mut failed, own_shard);
+                    let mut outcome =
+                        evaluate_response(&part, answer, &mut failed, own_shard, letter.patience);
                     if is_lost {
                         outcome = outcome.and(routing.wait_for_node(node, part.volatile(), letter));
                     }
@@ -118,6 +120,7 @@ fn evaluate_response(
     answer: Result<PeerResponse, PeerError>,
     failed: &mut Failed,
     own_shard: Option<ShardId>,
+    policy: RetryPolicy,
 ) -> Outcome {
     let mut outcome = Outcome::NoMatch;
     let mut is_taken = true;
@@ -129,7 +132,7 @@ fn evaluate_response(
     {
         outcome = outcome.and(others.into());
         for (shard, delivered) in shards {
-            if delivered == DeliveryOutcome::Unavailable {
+            if policy.classify(delivered.into()) == Outcome::Unavailable {
                 is_taken = false;
                 failed.add(shard, Recipients::SESSIONS);
             } else {

@@ -223,8 +223,7 @@ impl Routing {
             };
             // Never wait for an offline member. The cluster's own messages do not wait for a slow
             // one either.
-            let is_room_near =
-                || letter.patience != RetryPolicy::WhileBusy && self.has_connected_member(filter);
+            let is_room_near = || !letter.patience.retries() && self.has_connected_member(filter);
             let is_final = refusal == Outcome::QuotaExceeded && self.has_seen_all(&seen);
             if is_final && !is_room_near() || Instant::now() >= until {
                 return refusal;

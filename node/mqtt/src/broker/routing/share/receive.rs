@@ -102,7 +102,7 @@ impl Envelope {
             filter: filter.as_str().to_owned(),
             dest,
             absent_too,
-            is_patient: self.patience == RetryPolicy::WhileBusy,
+            is_patient: self.patience.retries(),
         }
     }
 }

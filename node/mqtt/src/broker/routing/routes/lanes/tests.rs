@@ -72,3 +72,28 @@ fn recipients_added_during_a_retry_stay_queued() {
     assert_eq!(own.known(), Some(Outcome::Done));
     assert!(!lanes.has_for_shard(ShardId(3)));
 }
+
+#[test]
+fn a_message_behind_a_waiting_will_times_out_first() {
+    let (lanes, shard, pieces) = (
+        RetryQueues::default(),
+        RetryTarget::Owner(ShardId(3)),
+        Recipients::SESSIONS,
+    );
+    let will = Envelope {
+        patience: RetryPolicy::Will,
+        ..letter(1, 0)
+    };
+    let (will, _) = lanes.add(shard, pieces, &will);
+    let (message, _) = lanes.add(shard, pieces, &letter(2, 0));
+    let failed = RetryOutcome {
+        count: 1,
+        pieces,
+        outcome: Outcome::Unavailable,
+    };
+    assert!(lanes.settle(shard, &[failed], Instant::now() + Duration::from_secs(10)));
+    assert_eq!(
+        (will.known(), message.known()),
+        (None, Some(Outcome::Unavailable))
+    );
+}
