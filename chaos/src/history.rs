@@ -135,6 +135,8 @@ pub struct DeviceConnection {
     pub gateway: u64,
     pub keep_alive: Duration,
     pub opened: Duration,
+    /// An earlier CONNECT of the device got no response. A node can still process it, as a takeover.
+    pub has_rival: bool,
     /// When and how the device stopped using the connection.
     pub ended: Option<(Duration, Ending)>,
     /// When either side closed the socket.

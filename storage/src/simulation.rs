@@ -22,7 +22,7 @@ pub struct Hooks {
 pub enum Bug {
     /// A leader serves after its lease has expired.
     NoLeaseCheck,
-    /// An actor writes on the basis of what it read in an earlier term.
+    /// A replica acknowledges an append from the leader of an earlier term.
     NoTermFence,
     /// A retried request is applied again.
     NoDeduplication,

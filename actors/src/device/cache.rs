@@ -7,7 +7,6 @@ use umbel_core::{
     ids::Term,
     shadow::{Shadow, ShadowKind},
 };
-use umbel_storage::simulation::Bug;
 
 use super::shadow_quota::NamedShadows;
 use crate::{
@@ -41,7 +40,7 @@ impl DeviceCache {
 
     /// Clears the cache if the term has changed.
     pub(super) fn enter(&mut self, term: Term) {
-        if self.term != Some(term) && !Bug::NoTermFence.is_planted() {
+        if self.term != Some(term) {
             *self = Self {
                 term: Some(term),
                 ..Self::default()

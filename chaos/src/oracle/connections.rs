@@ -93,12 +93,13 @@ fn check_ending(
     );
     check(
         "G6 a DISCONNECT has no will",
-        ending == Ending::Disconnect && is_reported,
+        ending == Ending::Disconnect && is_reported && !connection.has_rival,
         first.is_none(),
     );
     let before_crash = connection.opened..ended.saturating_sub(Duration::from_millis(20));
     let is_back = ending == Ending::GatewayCrash
         && is_reachable(before_crash)
+        && !connection.has_rival
         && next.is_some_and(|next| next + DETECTION < ended + events.grace);
     check(
         "G6 a reconnect within the grace period has no will",

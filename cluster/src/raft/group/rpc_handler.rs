@@ -5,7 +5,7 @@ use std::sync::Arc;
 use openraft::{EntryPayload, LeaderId, ServerState, Vote, raft::AppendEntriesRequest};
 use tokio::{sync::Semaphore, time::sleep};
 use umbel_core::ids::NodeId;
-use umbel_storage::{crash, log::LogError, space::WritePurpose};
+use umbel_storage::{crash, log::LogError, simulation::Bug, space::WritePurpose};
 
 use super::{Group, timers::AppendTicket};
 use crate::raft::{
@@ -113,6 +113,9 @@ impl Group {
             answer = AppendResult::UpTo(Some(before.into()));
         }
         let outvoted = matches!(answer, AppendResult::HigherVote(_));
+        if outvoted && Bug::NoTermFence.is_planted() {
+            return RaftResponse::Append(AppendResult::All);
+        }
         if outvoted || self.finish_append(leader.leader_id, taken) {
             if !outvoted {
                 self.maybe_end_probation(leader.leader_id, committed);

@@ -25,16 +25,18 @@ use super::{
 use crate::trace;
 
 pub(super) async fn run(clients: Arc<Clients>, device: &'static str, is_roaming: bool) {
-    let is_persistent = rand::random();
+    let (is_persistent, mut has_rival) = (rand::random(), false);
     loop {
+        let began = trace::now();
         let number = rand::random_range(0..1_000_000_000_u64);
         let will = LastWill::new(WILLS, number.to_string(), QoS::AtLeastOnce, false, None);
         let Some(mut connection) =
             Connection::open(&clients, device, is_persistent, Some(will)).await
         else {
+            has_rival |= trace::now() >= began + RESPONSE_TIMEOUT;
             continue;
         };
-        record_connect(&clients, device, number, &connection);
+        record_connect(&clients, device, number, &connection, has_rival);
         let lifetime = trace::random_millis(100..if is_roaming { 8_000 } else { 40_000 });
         let leave = async {
             tokio::time::sleep(lifetime).await;
@@ -68,7 +70,13 @@ pub(super) async fn run(clients: Arc<Clients>, device: &'static str, is_roaming:
     }
 }
 
-fn record_connect(clients: &Clients, device: &str, number: u64, connection: &Connection) {
+fn record_connect(
+    clients: &Clients,
+    device: &str,
+    number: u64,
+    connection: &Connection,
+    has_rival: bool,
+) {
     let gateway = &connection.gateway;
     trace::event(format_args!(
         "{device} opens connection {number} on node {}",
@@ -84,6 +92,7 @@ fn record_connect(clients: &Clients, device: &str, number: u64, connection: &Con
         gateway: gateway.id.0,
         keep_alive: Duration::from_secs(KEEP_ALIVE_SECONDS.into()),
         opened: trace::now(),
+        has_rival,
         ended: None,
         closed: None,
     };
