@@ -821,6 +821,44 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/cluster/connections": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get the number of connections of each gateway. */
+        get: operations["getConnectionBalance"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/cluster/connections/rebalance": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Run one step of a connection rebalance.
+         * @description Gateways with more than their share disconnect their oldest connections, for at most five seconds. Sessions are kept, and no
+         *     wills are published. Wait until the clients have reconnected, and repeat the request while `surplus` falls.
+         */
+        post: operations["rebalanceConnections"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/cluster/gossip-key/rotate": {
         parameters: {
             query?: never;
@@ -873,7 +911,7 @@ export interface paths {
         put?: never;
         /**
          * Drain a node.
-         * @description Moves shard ownership and then clients to other nodes. The node keeps its replicas. The drain runs in the background, and the
+         * @description Moves shard ownership and then clients to other nodes. The node keeps its replicas and its data. The drain runs in the background, and the
          *     node's state shows the progress. A restart needs no drain, because a node hands everything over on SIGTERM.
          */
         post: operations["drainNode"];
@@ -894,7 +932,9 @@ export interface paths {
         put?: never;
         /**
          * Remove a drained node permanently.
-         * @description The node stays in the list until its replicas have moved to other nodes.
+         * @description The node stays in the list until its replicas, history, attachments, undelivered sink records and dead letters have moved to
+         *     other nodes. Its `why` shows the progress. If the node cannot hand them over, for example because it is down, the response is
+         *     409.
          */
         post: operations["removeNode"];
         delete?: never;
@@ -1622,7 +1662,8 @@ export interface paths {
         get: operations["getAttachment"];
         /**
          * Upload an attachment.
-         * @description The attachment can arrive before its event. An existing attachment with the same name is not replaced.
+         * @description The attachment can arrive before its event. An existing attachment with the same name is not replaced, unless its file is
+         *     lost. While its file is unreachable, an upload of the same size replaces it, and any other upload gets 503.
          */
         put: operations["putAttachment"];
         post?: never;
@@ -2158,7 +2199,7 @@ export interface paths {
          * @description Samples are sorted by device and time. The default range is the last 24 hours. With `step`, the export has the average,
          *     minimum, maximum and count of each step.
          *
-         *     The `Umbel-Incomplete-Nodes` header lists unreachable nodes, and so does the last line of NDJSON. If a node becomes
+         *     The `Umbel-Incomplete-Nodes` header lists unreachable and lost nodes, and so does the last line of NDJSON. If a node becomes
          *     unreachable during a CSV export, the server aborts the connection.
          */
         get: operations["exportHistory"];
@@ -5312,6 +5353,18 @@ export interface components {
             /** @description The content of each version, by version number. Versions are immutable. You can remove an inactive version. */
             versions: Record<string, unknown>;
         };
+        /** @description The distribution of client connections over the gateways that accept clients. */
+        ConnectionBalance: {
+            /** @description The gateways, sorted by node ID. */
+            items: components["schemas"]["GatewayConnections"][];
+            /** @description IDs of the gateways that did not respond or are still joining. They take no part in a rebalance. */
+            missing_nodes: number[];
+            /**
+             * Format: int64
+             * @description Number of connections that must move. Zero if every gateway is within 5 % of the mean.
+             */
+            surplus: number;
+        };
         /** @description A replica of a shard. */
         Copy: {
             /**
@@ -5995,6 +6048,19 @@ export interface components {
             /** @description The name. */
             name: string;
         };
+        /** @description The connections of one gateway. */
+        GatewayConnections: {
+            /**
+             * Format: int64
+             * @description Number of connected clients.
+             */
+            connections: number;
+            /**
+             * Format: int64
+             * @description The node ID.
+             */
+            node: number;
+        };
         /** @description Metadata of the gossip encryption key. The key itself is not included. */
         GossipKey: {
             /** @description The creation time. */
@@ -6125,7 +6191,12 @@ export interface components {
         HistoryGaps: {
             /** @description Nodes that could not read all of their files. Their logs name the files. */
             damaged_nodes: number[];
-            /** @description Nodes that did not respond. Their data is missing from this response. */
+            /**
+             * @description Present if a forced removal has lost history of this time range: the nodes that recorded it. The response has only
+             *     their data from the archive in S3, if any.
+             */
+            lost_nodes?: number[];
+            /** @description Nodes that did not respond. Their data is missing from this response, except what was read from the archive in S3. */
             missing_nodes: number[];
             /** @description Present and `true` if some metrics are omitted because a device has too many. You can request them by name. */
             truncated?: boolean;
@@ -6559,6 +6630,8 @@ export interface components {
              * @description Number of shards that the node owns.
              */
             owned: number;
+            /** @description Present while the node is being removed and cannot hand over its data: the cause. The node keeps retrying. */
+            removal_blocked?: string;
             /** @description Any of `voter`, `shards`, `gateway`. */
             roles: string[];
             started_at?: null | components["schemas"]["Moment"];
@@ -7170,6 +7243,22 @@ export interface components {
             /** @description With `?verbose`: problems that need attention but do not affect readiness, such as an expired certificate. */
             warnings?: string[];
         };
+        /** @description Options for a step of a rebalance. */
+        RebalanceRequest: {
+            /**
+             * Format: int32
+             * @description Maximum number of disconnects per second in the whole cluster. Default: 100.
+             */
+            rate?: number;
+        };
+        /** @description The result of one step of a rebalance. */
+        RebalanceResult: {
+            /**
+             * Format: int64
+             * @description Number of clients that were disconnected. The clients and the load balancer decide where they reconnect.
+             */
+            disconnected: number;
+        };
         /** @description The location that a device reports. */
         RegisteredLocation: {
             /**
@@ -7218,7 +7307,10 @@ export interface components {
         };
         /** @description Options for removing a node. */
         Removal: {
-            /** @description Remove a lost node immediately. Its shards then rely on their remaining replicas. */
+            /**
+             * @description Remove a lost node immediately. Its shards then rely on their remaining replicas. Its history, the attachments on its
+             *     disk, its undelivered sink records and its dead letters are lost.
+             */
             force?: boolean;
         };
         /** @description The delay before an unreachable node is replaced. */
@@ -7581,7 +7673,10 @@ export interface components {
             /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["SettingResource"][];
         };
-        /** @description The setting `events`. It selects the optional AWS events that Umbel publishes under `$aws/events`. */
+        /**
+         * @description The setting `events` selects the optional AWS events that Umbel publishes under `$aws/events`. The setting `hold` has no
+         *     fields: while it exists, devices get no rollout, job or command that is older than it.
+         */
         SettingSpec: {
             /**
              * @description Publish events about jobs.
@@ -9111,7 +9206,7 @@ export interface components {
             memory_bytes: number | null;
             /**
              * Format: int64
-             * @description The machine's memory, or the cgroup v2 limit if that is lower.
+             * @description The lowest of the machine's memory, the cgroup limit and `memory.limit`.
              */
             memory_total_bytes: number | null;
             /**
@@ -11155,7 +11250,12 @@ export interface operations {
     };
     backup: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Also back up the telemetry history and the timelines. */
+                history?: boolean;
+                /** @description Also back up the media files on the disks of the nodes. */
+                media?: boolean;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -11175,7 +11275,12 @@ export interface operations {
     };
     backupWithKeys: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Also back up the telemetry history and the timelines. */
+                history?: boolean;
+                /** @description Also back up the media files on the disks of the nodes. */
+                media?: boolean;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -11213,6 +11318,50 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["ConfigurationProgress"];
+                };
+            };
+        };
+    };
+    getConnectionBalance: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The distribution */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConnectionBalance"];
+                };
+            };
+        };
+    };
+    rebalanceConnections: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RebalanceRequest"];
+            };
+        };
+        responses: {
+            /** @description The step has ended */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RebalanceResult"];
                 };
             };
         };
@@ -11306,9 +11455,11 @@ export interface operations {
             };
         };
         responses: {
-            /** @description The node was removed, or will be after its replicas have moved */
+            /** @description The node was removed, or will be after its replicas and its data have moved */
             204: {
                 headers: {
+                    /** @description After a forced removal: the data of the node that is lost */
+                    "Umbel-Data-Lost"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
