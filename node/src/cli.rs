@@ -189,7 +189,7 @@ pub struct RestoreArgs {
     /// Increase shadow versions when restoring a backup from release 0.1. This always happens for backups from later releases.
     #[arg(long)]
     pub raise_versions: bool,
-    /// Keep unfinished rollouts, jobs and commands from devices until you run `umbel ctl delete setting hold`. Recommended,
+    /// Keep unfinished rollouts, jobs and commands from devices until you run `umbel ctl resource delete setting hold`. Recommended,
     /// because devices may have completed them after the backup.
     #[arg(long)]
     pub hold: bool,

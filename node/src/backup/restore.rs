@@ -128,7 +128,7 @@ fn warnings(created_at: Timestamp, unfinished: &[String], is_held: bool) -> Stri
     };
     let advice = if is_held {
         "\nActions from the backup are on hold. Abort or cancel those that must not repeat, then run \
-         `umbel ctl delete setting hold`."
+         `umbel ctl resource delete setting hold`."
     } else if unfinished.is_empty() {
         ""
     } else {

@@ -116,7 +116,7 @@ impl GroupLog for Disk {
 
     fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback) {
         self.write(done, move |log, done| {
-            log.append(group, entries.clone(), done)
+            log.append(group, entries.clone(), done);
         });
     }
 
@@ -126,7 +126,7 @@ impl GroupLog for Disk {
 
     fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback) {
         self.write(done, move |log, done| {
-            log.purge(group, upto, purged.clone(), done)
+            log.purge(group, upto, purged.clone(), done);
         });
     }
 
@@ -136,7 +136,7 @@ impl GroupLog for Disk {
 
     fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback) {
         self.write(done, move |log, done| {
-            log.set_meta(group, key, value.clone(), done)
+            log.set_meta(group, key, value.clone(), done);
         });
     }
 

@@ -89,7 +89,7 @@ pub(crate) fn plan(schedule: &mut Schedule, length: Duration) {
     let count = if random() { random_range(1..=8) } else { 0 };
     for point in points.choose_multiple(&mut rng(), count) {
         schedule.after(length.mul_f64(random::<f64>().powi(3)), |_| {
-            ARMED_POINTS.lock().push(point)
+            ARMED_POINTS.lock().push(point);
         });
     }
     schedule.after(length, |_| ARMED_POINTS.lock().clear());
@@ -128,7 +128,7 @@ fn inject(world: &mut World, fault: Fault) {
             }
         },
         Fault::Isolate | Fault::Split | Fault::CutLink | Fault::OneWay => {
-            cut(world, choose_routes(fault, id, &all), length)
+            cut(world, choose_routes(fault, id, &all), length);
         },
         Fault::Delay => {
             record(world, all, length);
@@ -193,7 +193,7 @@ fn impair(machine: &mut Machine, fault: Fault) -> fn(&mut Machine) {
             if let Some(node) = process.node.get() {
                 let (shards, nodes) = (Arc::clone(&node.shards), Arc::clone(&node.member.nodes));
                 process.handle.spawn(async move {
-                    drain::hand_over(&shards, &nodes, Duration::from_secs(5)).await
+                    drain::hand_over(&shards, &nodes, Duration::from_secs(5)).await;
                 });
             }
             |_| {}

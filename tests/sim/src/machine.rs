@@ -128,9 +128,9 @@ impl Machine {
             self.runtime.block_on(async {
                 // After a pause, the clock jumps, and all timers are late.
                 if due > step * 2 {
-                    time::advance(due).await
+                    time::advance(due).await;
                 } else {
-                    time::sleep(due).await
+                    time::sleep(due).await;
                 }
             });
         });

@@ -36,6 +36,7 @@ const RUN_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Simulate a cluster under faults, and check its guarantees.
 #[derive(Parser)]
+#[expect(clippy::large_enum_variant, reason = "there is one value")]
 enum Command {
     /// Run one seed and print its timeline.
     Seed {

@@ -97,6 +97,17 @@ pub(crate) async fn run(
             );
         }
     });
+    serve(&process, settings, shards, member, transport).await
+}
+
+async fn serve(
+    process: &Arc<Process>,
+    settings: Settings,
+    shards: Arc<Shards>,
+    member: Member,
+    transport: Arc<dyn Transport>,
+) -> Result<()> {
+    let clock = Arc::clone(process) as Arc<dyn Clock>;
     let engine = Engine::new(
         settings.engine(),
         Arc::clone(&shards) as _,

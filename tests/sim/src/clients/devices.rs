@@ -57,7 +57,7 @@ pub(super) async fn run(clients: Arc<Clients>, device: &'static str, is_roaming:
             "{device} ends connection {number}: {ending:?}"
         ));
         edit(&clients, number, |record| {
-            record.ended = Some((trace::now(), ending))
+            record.ended = Some((trace::now(), ending));
         });
         tokio::spawn(close(Arc::clone(&clients), number, connection, ending));
         if is_roaming && ending != Ending::TakeOver {
@@ -127,7 +127,7 @@ async fn close(clients: Arc<Clients>, number: u64, mut connection: Connection, e
         Ending::Drop | Ending::Failure | Ending::GatewayCrash => {},
     }
     edit(&clients, number, |record| {
-        record.closed = Some(trace::now())
+        record.closed = Some(trace::now());
     });
 }
 
