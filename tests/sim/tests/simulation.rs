@@ -1,4 +1,4 @@
-//! A few seeds for every test run, and a fixed campaign for CI.
+//! Two seeds for every test run. `.ci/system` runs more.
 
 use std::process::Command;
 
