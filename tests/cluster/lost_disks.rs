@@ -50,9 +50,9 @@ fn a_backup_restores_the_history_and_the_attachments_of_all_nodes() {
     let saved = back_up(old.node(0), &file, &["--history", "--media"]);
     assert!(saved.out.contains("Media files: 3"), "{saved:?}");
 
+    let cause = format!("cannot read the files of node {}", old.id(2));
     old.node_mut(2).terminate();
     let failed = back_up(old.node(0), &folder.path().join("partial"), &["--history"]);
-    let cause = format!("cannot read the files of node {}", old.id(2));
     assert!(
         failed.code == Some(1) && failed.error.contains(&cause),
         "{failed:?}"

@@ -80,6 +80,7 @@ fn major_libraries_are_used_only_by_their_crates() {
                 "umbel-edge",
                 "umbel-loadtest",
                 "umbel-chaos",
+                "umbel-sim",
             ],
         ),
     ];

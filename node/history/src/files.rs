@@ -177,8 +177,9 @@ impl Folder {
 
 /// Lists the entries of a directory whose names are numbers, in ascending order.
 pub(crate) fn numbered_entries(directory: &Path) -> io::Result<Vec<u64>> {
+    let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
     let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if absent.contains(&error.kind()) => return Ok(Vec::new()),
         entries => entries?.collect::<Result<Vec<_>, _>>()?,
     };
     let number = |entry: &fs::DirEntry| entry.file_name().to_str()?.parse().ok();

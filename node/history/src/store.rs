@@ -176,7 +176,11 @@ impl History {
     /// replays the journal.
     pub fn start(config: Config, environment: Arc<dyn Environment>) -> io::Result<Self> {
         let mut restored = Vec::new();
-        for number in numbered_entries(&config.folder.join(RESTORED))? {
+        // An unusable directory does not keep the node from serving devices.
+        let numbers = numbered_entries(&config.folder.join(RESTORED));
+        let numbers = numbers
+            .inspect_err(|error| tracing::error!(%error, "cannot list the restored history"));
+        for number in numbers.unwrap_or_default() {
             let config = Config {
                 folder: store_root(&config.folder, Some(number)),
                 ..config.clone()
