@@ -82,7 +82,7 @@ fn a_backup_restores_the_history_and_the_attachments_of_all_nodes() {
 
 /// Returns whether the bucket has a file of this part of a node's history.
 fn is_archived(store: &S3Server, node: u64, part: &str) -> bool {
-    let mut archives = fs::read_dir(store.bucket().join("history"))
+    let mut archives = fs::read_dir(store.bucket().join("umbel/history"))
         .into_iter()
         .flatten()
         .flatten();
@@ -130,6 +130,14 @@ fn the_history_of_a_lost_disk_is_read_from_an_s3_store() {
             .map(drop)
     });
     set_clocks(25);
+    eventually("the day is rolled up", || {
+        cluster
+            .node(2)
+            .folder()
+            .join("data/history/hourly")
+            .exists()
+            .then_some(())
+    });
     for part in ["changes", "samples"] {
         eventually("the day is archived", || {
             is_archived(&store, id, part).then_some(())
