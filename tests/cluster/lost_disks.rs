@@ -80,6 +80,22 @@ fn a_backup_restores_the_history_and_the_attachments_of_all_nodes() {
     check(new.node(heir));
 }
 
+/// Restarts the nodes, and returns a function that sets all clocks some hours ahead.
+fn fake_clocks(cluster: &mut Cluster) -> impl Fn(i64) + use<> {
+    let clocks = [0, 1, 2].map(|n| {
+        let node = cluster.node_mut(n);
+        node.kill();
+        let clock = node.fake_clock();
+        node.start();
+        clock
+    });
+    move |hours| {
+        for clock in &clocks {
+            clock.set(hours * HOUR).unwrap();
+        }
+    }
+}
+
 /// Returns whether the bucket has a file of this part of a node's history.
 fn is_archived(store: &S3Server, node: u64, part: &str) -> bool {
     let mut archives = fs::read_dir(store.bucket().join("umbel/history"))
@@ -107,18 +123,7 @@ fn the_history_of_a_lost_disk_is_read_from_an_s3_store() {
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::with(options.clone());
-    let clocks = [0, 1, 2].map(|n| {
-        let node = cluster.node_mut(n);
-        node.kill();
-        let clock = node.fake_clock();
-        node.start();
-        clock
-    });
-    let set_clocks = |hours| {
-        for clock in &clocks {
-            clock.set(hours * HOUR).unwrap();
-        }
-    };
+    let set_clocks = fake_clocks(&mut cluster);
     cluster.wait_until_stable();
     let (device, id) = (cluster.name_owned_by(2, "oven"), cluster.id(2));
     report(cluster.node(2), &device, 20, 1);
