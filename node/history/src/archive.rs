@@ -1,4 +1,4 @@
-//! Which files belong into an archive outside the node, and queries over copies of them. The caller
+//! Selects the files for an archive outside the node, and runs queries over their copies. The caller
 //! transfers the files. All calls block.
 
 use std::{

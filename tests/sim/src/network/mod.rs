@@ -1,6 +1,6 @@
 //! The network between nodes, modeled after the TCP link.
 //!
-//! Each node dials each peer, and judges the peer by that connection alone. A cut stalls messages
+//! Each node dials each peer, and only that connection determines reachability. A cut stalls messages
 //! until the silence timeout breaks the connection and loses them. A paused node receives messages
 //! into its socket buffer, and notices nothing until it continues.
 
