@@ -44,7 +44,7 @@ impl Nodes {
             self.ensure_state(id, Some("drained")).await
         })
         .await?;
-        // The manual says to send no requests to a node that is being removed.
+        // Clients must not send requests to a node that is being removed.
         let mut process = self.take(n)?;
         self.change("POST", &remove, &body, within).await?;
         retry(within, async || self.ensure_state(id, None).await).await?;
