@@ -25,7 +25,8 @@ const REPORTS_PER_SECOND: usize = 200;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Delay between the last registration and the first outage.
 const FIRST_OUTAGE_AFTER: Duration = Duration::from_secs(15);
-const OUTAGE: Duration = Duration::from_mins(10);
+/// Longer than the console's end-to-end tests may run, because several of them need the outage.
+const OUTAGE: Duration = Duration::from_mins(55);
 const BETWEEN_OUTAGES: Duration = Duration::from_mins(5);
 /// The online and offline durations of a flapping device.
 const FLAP: (Duration, Duration) = (Duration::from_secs(12), Duration::from_secs(5));
@@ -33,7 +34,7 @@ const FLAP: (Duration, Duration) = (Duration::from_secs(12), Duration::from_secs
 /// Returns the banner line for the demo fleet.
 pub(super) fn welcome(devices: usize) -> String {
     format!(
-        "Demo fleet: {devices} devices at {} sites. Some fail on purpose: the site {} loses its uplink every quarter of an hour.",
+        "Demo fleet: {devices} devices at {} sites. Some fail on purpose: the site {} has no uplink for most of each hour.",
         SITES.len(),
         OUTAGE_SITE.name
     )
