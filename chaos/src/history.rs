@@ -108,6 +108,10 @@ pub struct Events {
     pub connections: Vec<DeviceConnection>,
     /// The times at which each will arrived, by the number of its connection.
     pub wills: BTreeMap<u64, Vec<Duration>>,
+    /// The device and the number of each connect that the client saw fail. A node may still have processed it.
+    pub failed_connects: Vec<(String, u64)>,
+    /// The times of connects, each with a node that another node had no link to.
+    pub missing_links: Vec<(Duration, u64)>,
     /// The state that the cluster reports at the end.
     pub presence: BTreeMap<String, Presence>,
     pub disruptions: Vec<Disruption>,

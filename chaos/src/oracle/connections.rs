@@ -61,6 +61,17 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
     }
 }
 
+/// A late CONNECT counts as a reconnect within the grace period. Its own will then announces the device's absence.
+fn has_will_of_rival(events: &Events, connection: &DeviceConnection) -> bool {
+    let rivals = events
+        .failed_connects
+        .iter()
+        .filter(|(device, _)| connection.has_rival && *device == connection.device);
+    rivals
+        .filter_map(|(_, number)| events.wills.get(number)?.first())
+        .any(|at| *at > connection.opened)
+}
+
 /// `next` is the time of the device's next connection.
 fn check_ending(
     events: &Events,
@@ -76,7 +87,8 @@ fn check_ending(
     let is_reachable = |time| {
         disruptions(events, time).all(|fault| !fault.unreachable.contains(&connection.gateway))
     };
-    let is_reported = is_reachable(connection.opened..next.unwrap_or(Duration::MAX));
+    let is_reported = is_reachable(connection.opened..next.unwrap_or(Duration::MAX))
+        && !next.is_some_and(|next| events.missing_links.contains(&(next, connection.gateway)));
     let (first, last) = (wills.first().copied(), wills.last().copied());
 
     let is_ungraceful = matches!(ending, Ending::Drop | Ending::Silence | Ending::TakeOver);
@@ -89,7 +101,7 @@ fn check_ending(
     check(
         "G6 a device that stays away has a will",
         is_lost,
-        first.is_some(),
+        first.is_some() || has_will_of_rival(events, connection),
     );
     check(
         "G6 a DISCONNECT has no will",

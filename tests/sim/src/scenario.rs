@@ -69,6 +69,9 @@ fn play(world: &mut World) -> Result<()> {
             tokio::time::sleep(Duration::from_secs(1)).await;
             clients::read_presence(&clients).await;
             let verdict = clients.history.edit(|events| oracle::check_history(events));
+            if trace::now() + RECOVERY_TIMEOUT / 2 > deadline {
+                clients::resubscribe(&clients).await;
+            }
             if verdict.violations.is_empty() || trace::now() > deadline {
                 return verdict;
             }

@@ -1,6 +1,6 @@
 //! Devices with wills that leave in every possible way, follow their shadows and run commands.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use rumqttc::v5::mqttbytes::{
     QoS,
@@ -15,6 +15,7 @@ use umbel_core::{
     ids::ClientId,
     rollouts::execution::{Delivery, Invocation, Request},
 };
+use umbel_storage::Reachability;
 
 use super::{
     Clients, MANAGED_DEVICES, ROAMING_DEVICES,
@@ -30,12 +31,24 @@ pub(super) async fn run(clients: Arc<Clients>, device: &'static str, is_roaming:
         let began = trace::now();
         let number = rand::random_range(0..1_000_000_000_u64);
         let will = LastWill::new(WILLS, number.to_string(), QoS::AtLeastOnce, false, None);
-        let Some(mut connection) =
-            Connection::open(&clients, device, is_persistent, Some(will)).await
+        let Some(mut connection) = record_missing_links(
+            &clients,
+            Box::pin(Connection::open(
+                &clients,
+                device,
+                is_persistent,
+                Some(will),
+            )),
+        )
+        .await
         else {
             has_rival |= trace::now() >= began + RESPONSE_TIMEOUT;
+            clients
+                .history
+                .edit(|events| events.failed_connects.push((device.to_owned(), number)));
             continue;
         };
+
         record_connect(&clients, device, number, &connection, has_rival);
         let lifetime = trace::random_millis(100..if is_roaming { 8_000 } else { 40_000 });
         let leave = async {
@@ -248,6 +261,54 @@ pub(super) async fn send_commands(clients: Arc<Clients>, device: &'static str) {
                 return;
             }
         }
+    }
+}
+
+/// Has the effect of a new subscription. A command that a full queue has dropped is sent again only then.
+pub(crate) async fn resubscribe(clients: &Clients) {
+    for device in MANAGED_DEVICES {
+        clients
+            .call(move |node| {
+                Box::pin(async move {
+                    node.engine
+                        .router
+                        .executions()?
+                        .request(&client_id(device), Request::Listening)
+                        .await
+                })
+            })
+            .await;
+    }
+}
+
+/// Records the gateways that some node has no link to during a connect. After a restart, that can be
+/// one that no fault has touched.
+async fn record_missing_links<T>(
+    clients: &Clients,
+    mut connect: impl Future<Output = T> + Unpin,
+) -> T {
+    let (mut missing, mut result) = (BTreeSet::new(), None);
+    loop {
+        let processes: Vec<_> = clients.processes.lock().values().cloned().collect();
+        let peers = processes
+            .iter()
+            .filter_map(|process| process.node.get())
+            .flat_map(|node| node.member.nodes.peers());
+        missing.extend(
+            peers
+                .filter(|peer| peer.reach != Reachability::Connected)
+                .map(|peer| peer.node.0),
+        );
+        if let Some(result) = result {
+            let missing = missing.into_iter().map(|node| (trace::now(), node));
+            clients
+                .history
+                .edit(|events| events.missing_links.extend(missing));
+            return result;
+        }
+        result = time::timeout(Duration::from_millis(100), &mut connect)
+            .await
+            .ok();
     }
 }
 

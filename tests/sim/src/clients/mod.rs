@@ -15,7 +15,7 @@ use umbel_actors::ports::BoxFuture;
 use umbel_chaos::history::History;
 use umbel_core::ids::NodeId;
 
-pub(crate) use self::devices::read_presence;
+pub(crate) use self::devices::{read_presence, resubscribe};
 use crate::{machine::Process, node::Node, settings::GRACE, trace};
 
 /// Devices with a shadow and commands. They are connected at the end.
