@@ -13,4 +13,5 @@ mod operation;
 mod permissions;
 mod profiles;
 mod protocol;
+mod rules;
 mod sinks;

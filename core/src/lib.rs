@@ -6,7 +6,9 @@
 
 pub mod access;
 pub mod alerts;
+pub mod artifacts;
 pub mod audit;
+pub mod authorizers;
 mod base;
 pub mod cameras;
 pub mod catalog;
@@ -29,6 +31,7 @@ pub mod provisioning;
 pub mod query;
 mod resource;
 pub mod rollouts;
+pub mod rules;
 pub mod shadow;
 pub mod share;
 pub mod sinks;

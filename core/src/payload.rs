@@ -67,6 +67,9 @@ fn decode_cbor(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode:
     if kind == Type::Bool {
         return Ok(decoder.bool()?.into());
     }
+    if matches!(kind, Type::U8 | Type::U16 | Type::U32 | Type::U64) {
+        return Ok(decoder.u64()?.into());
+    }
     if kind == Type::Bytes {
         // Base64, as in JSON requests.
         return Ok(STANDARD.encode(decoder.bytes()?).into());
@@ -76,9 +79,9 @@ fn decode_cbor(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode:
     }
     if !matches!(kind, Type::Map | Type::MapIndef) || depth == 0 {
         let wrong = decode::Error::type_mismatch(kind);
-        return Err(
-            wrong.with_message("only strings, bytes, booleans and maps of them are allowed here")
-        );
+        return Err(wrong.with_message(
+            "only strings, bytes, unsigned integers, booleans and maps of them are allowed here",
+        ));
     }
     let mut members = Map::new();
     let mut left = decoder.map()?;

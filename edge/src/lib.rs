@@ -56,7 +56,9 @@ mod status;
 mod tls;
 
 pub use certificate::Identity;
-pub use client::{Client, ClientBuilder, Configuration, Execution, ExecutionKind, Outcome};
+pub use client::{
+    Client, ClientBuilder, Configuration, Execution, ExecutionKind, Firmware, Outcome,
+};
 pub use error::{Error, Result};
 pub use http::Response;
 pub use provision::{Door, Provisioning};

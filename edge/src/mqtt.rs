@@ -190,7 +190,7 @@ impl MqttConnection {
                 number: state.waiters_made,
                 accepted: answers("accepted"),
                 rejected: answers("rejected"),
-                token: body.get("clientToken").cloned(),
+                token: client_token(body).cloned(),
                 answer: None,
             });
             state.waiters_made
@@ -332,6 +332,11 @@ impl ConnectionShared {
     }
 }
 
+/// File streams abbreviate their field names.
+fn client_token(body: &Value) -> Option<&Value> {
+    body.get("clientToken").or_else(|| body.get("c"))
+}
+
 impl State {
     /// Passes a message to the request that waits for it, if any.
     fn complete_request(&mut self, topic: &str, payload: &[u8], clock: &Clock) -> bool {
@@ -343,7 +348,7 @@ impl State {
             return false;
         }
         let body: Value = serde_json::from_slice(payload).unwrap_or_default();
-        let token = body.get("clientToken");
+        let token = client_token(&body);
         // The server rejects an oversized request without parsing it, so the response has no client
         // token.
         let is_unread = token.is_none() && body.get("code").is_some_and(|code| code == 413);
@@ -387,7 +392,7 @@ fn rejection(body: &Value) -> Error {
     let text = |names: &[&str]| names.iter().find_map(|name| body.get(name)?.as_str());
     let mut numbers = ["code", "statusCode"].into_iter();
     let number = numbers.find_map(|name| u16::try_from(body.get(name)?.as_u64()?).ok());
-    let code = text(&["code", "errorCode", "error"]);
+    let code = text(&["code", "errorCode", "error", "o"]);
     let status = number.unwrap_or(match code {
         Some("InternalError" | "DataConflict") => 503,
         Some("RequestThrottled") => 429,
@@ -395,7 +400,7 @@ fn rejection(body: &Value) -> Error {
         Some("InvalidStateTransition" | "TerminalStateReached" | "VersionMismatch") => 409,
         _ => 400,
     });
-    let words = text(&["message", "errorMessage"]).or(code);
+    let words = text(&["message", "errorMessage", "m"]).or(code);
     Error::refused(status, words.unwrap_or("no reason is given"))
 }
 

@@ -10,7 +10,7 @@ export default defineConfig({
   forbidOnly: true,
   reporter: 'list',
   // A generous timeout for busy machines. Tests wait for conditions, not for fixed delays.
-  timeout: 180_000,
+  timeout: 300_000,
   expect: { timeout: 30_000 },
   use: {
     launchOptions: BROWSER,

@@ -7,6 +7,7 @@ use umbel_ctl::{
     commands::{
         ClientArgs, Connection, CtlArgs,
         certificates::ca::CaArgs,
+        import::ImportCommand,
         provisioning::device::ProvisionArgs,
         users::{self, TokenArgs},
     },
@@ -52,6 +53,9 @@ pub enum Command {
     Backup(BackupArgs),
     /// Restore a backup as a new single-node cluster. Other nodes can then join it.
     Restore(RestoreArgs),
+    /// Copy a fleet from another platform.
+    #[command(subcommand)]
+    Import(ImportCommand),
     /// Manage CAs and issue certificates.
     Ca(CaArgs),
     /// On a device: provision it or renew its certificate. To manage the registry, use `umbel ctl device`.

@@ -17,6 +17,7 @@ mod private;
 mod recover;
 mod renewal;
 mod run;
+mod shutdown;
 mod systemd;
 pub mod telemetry;
 #[cfg(test)]

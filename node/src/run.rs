@@ -32,6 +32,7 @@ use crate::{
     ports_file::{ports_json, write_json},
     preflight::{self, PreflightError},
     private, recover,
+    shutdown::{Parent, ShutdownSignals},
     systemd::{self, notify},
     telemetry, threads, warnings,
 };
@@ -80,6 +81,7 @@ async fn run(cli: Cli) -> ExitCode {
         Command::Completion { shell } => print_line(help::completion(shell, Cli::documented())),
         Command::Ca(args) => return ca::run(args).await,
         Command::Device(args) => return device::run(args).await,
+        Command::Import(command) => return commands::import::run(command).await,
         Command::Token(args) => return commands::users::token(args).await,
         Command::User(args) => match args.command {
             UserCommand::Hash => password::read_and_hash().and_then(print_line),
@@ -313,56 +315,6 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                 .map_err(dev::with_hint),
             )
         },
-    }
-}
-
-/// The parent process, watched if this process must exit with it.
-#[derive(Default)]
-struct Parent {
-    is_watched: bool,
-}
-
-impl Parent {
-    /// Resolves when standard input closes, which happens when the parent exits.
-    async fn gone(&self) {
-        if !self.is_watched {
-            return std::future::pending().await;
-        }
-        let (done, ended) = tokio::sync::oneshot::channel();
-        // Use a separate thread: a read of standard input cannot be canceled and must not block the
-        // shutdown.
-        std::thread::spawn(move || {
-            // EOF and errors both mean that the parent is gone.
-            drop(io::copy(&mut io::stdin(), &mut io::sink()));
-            done.send(()).unwrap_or_default();
-        });
-        drop(ended.await);
-    }
-}
-
-/// The triggers of a shutdown.
-struct ShutdownSignals {
-    terminate: Signal,
-    interrupt: Signal,
-    parent: Parent,
-}
-
-impl ShutdownSignals {
-    fn register(parent: Parent) -> io::Result<Self> {
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            parent,
-        })
-    }
-
-    /// Waits for a trigger and returns its name.
-    async fn recv(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
-            () = self.parent.gone() => "end of input",
-        }
     }
 }
 

@@ -161,7 +161,9 @@ fn listener_warnings(config: &Config) -> Vec<String> {
     for listener in &config.listeners {
         let name = &listener.name;
         let is_clear = matches!(listener.kind, ListenerKind::Tcp | ListenerKind::Ws);
-        if listener.identity == Identity::Password && is_clear && !listener.bind.ip().is_loopback()
+        if matches!(listener.identity, Identity::Password | Identity::Authorizer)
+            && is_clear
+            && !listener.bind.ip().is_loopback()
         {
             found.push(format!(
                 "listener `{name}`: passwords travel in clear to {}: anyone on the network path \

@@ -138,3 +138,16 @@ fn mosquitto_clients_change_and_watch_a_shadow() {
     let delta: serde_json::Value = serde_json::from_str(&delta.finish()).unwrap();
     assert_eq!(delta["state"], serde_json::json!({"on": true}));
 }
+
+#[test]
+#[ignore = "system: needs Python packages and root"]
+fn a_fleet_moves_from_aws_without_new_certificates_or_code() {
+    let output = python(
+        "migration/run.py",
+        &[umbel_tests::program("umbel").to_str().unwrap()],
+    );
+    assert!(
+        output.contains(" passed") && !output.contains("skipped"),
+        "{output}"
+    );
+}

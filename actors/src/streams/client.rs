@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::join_all;
-use metrics::counter;
+
 use umbel_core::{
     controllers::SensorTopic,
     ids::{DeviceId, NodeId},
@@ -21,7 +21,6 @@ use super::{
     rpc::{ForwardReports, GetLatestValues, GetStreamStatuses},
 };
 use crate::{
-    metrics::STREAM_UNKNOWN_RULE,
     model::Refused,
     router::{FleetRouter, Inner},
 };
@@ -84,11 +83,6 @@ impl FleetRouter {
             inner.queue_frame(running, topic, message, &mut tapped.writes);
         }
         if let Some((rule, _)) = parse_basic_ingest(&message.topic) {
-            if !tapped.is_taken {
-                counter!(STREAM_UNKNOWN_RULE).increment(1);
-            }
-            // As on AWS, clients cannot discover which rules exist.
-            tapped.is_taken = true;
             tapped.is_consumed = streams.iter().any(|one| one.stream.is_rule(rule));
         }
         let sinks = inner.sinks.get();

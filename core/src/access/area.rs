@@ -84,6 +84,8 @@ impl Area {
             | Self::Catalog(
                 Kind::Site
                 | Kind::Sink
+                | Kind::Rule
+                | Kind::Artifact
                 | Kind::Group
                 | Kind::Channel
                 | Kind::AlertRule
@@ -98,9 +100,9 @@ impl Area {
             ) => Audience::Local,
             Self::Catalog(Kind::Role | Kind::Setting | Kind::Template) => Audience::Authenticated,
             Self::Audit
-            | Self::Catalog(Kind::User | Kind::Token | Kind::Session | Kind::Authority) => {
-                Audience::Administrators
-            },
+            | Self::Catalog(
+                Kind::User | Kind::Token | Kind::Session | Kind::Authority | Kind::Authorizer,
+            ) => Audience::Administrators,
         }
     }
 }

@@ -38,7 +38,7 @@ pub struct Permissions(BTreeMap<(Area, Verb), AccessScope>);
 
 impl Permissions {
     /// All permissions on the devices, shadows and clients of the whole fleet. No policy can grant more.
-    pub(crate) fn fleet_wide() -> Self {
+    pub fn fleet_wide() -> Self {
         Self::from_predicate(|area, _| {
             matches!(area, Area::Devices | Area::Shadows | Area::Clients)
         })

@@ -48,11 +48,9 @@ impl AccessScope {
             | Area::Catalog(Kind::Site) => Self::Devices(devices.clone()),
             // These contain data or counts of devices, which the handlers filter.
             Area::Cluster
-            | Area::Catalog(Kind::Configuration | Kind::Rollout | Kind::Sink | Kind::Stream)
-                if verb == Verb::Read =>
-            {
-                Self::Devices(devices.clone())
-            },
+            | Area::Catalog(
+                Kind::Configuration | Kind::Rollout | Kind::Sink | Kind::Rule | Kind::Stream,
+            ) if verb == Verb::Read => Self::Devices(devices.clone()),
             Area::Catalog(_) if verb == Verb::Read => Self::Everything,
             Area::Cluster | Area::Catalog(_) | Area::Audit => Self::Nothing,
         }

@@ -94,7 +94,8 @@ fn built_in_roles_range_from_read_only_to_full_access() {
             "sessions",
             "authorities",
             "templates",
-            "settings"
+            "settings",
+            "authorizers"
         ]
     );
 }

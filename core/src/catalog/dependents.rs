@@ -29,7 +29,12 @@ enum Target {
 
 /// The references that may name a missing resource: the kind of the spec, the path in it, and the target. A path passes through
 /// lists, and `*` stands for every field. All other references are in [`Catalog::required_by`].
-const REFERENCES: [(Kind, &str, Target); 24] = [
+const REFERENCES: [(Kind, &str, Target); 25] = [
+    (
+        Kind::Rollout,
+        "action.firmware.artifact",
+        Target::Named(Kind::Artifact),
+    ),
     (Kind::Group, "parent", Target::Named(Kind::Group)),
     (Kind::Group, "query", Target::Query),
     (Kind::Role, "devices", Target::Query),

@@ -8,11 +8,19 @@ use crate::{
 };
 
 /// The kind, and a word that only the new part contains. Policies and templates may also be embedded in other kinds, as text.
-const SINCE_0_3: [(Option<Kind>, &str); 4] = [
+const SINCE_0_3: [(Option<Kind>, &str); 12] = [
     (Some(Kind::Stream), "time_zone"),
     (Some(Kind::Stream), "\"units\":"),
     (None, "iot:Connection.Thing.IsAttached"),
     (None, "ThingPrincipalType"),
+    (Some(Kind::Policy), "\"Condition\""),
+    (Some(Kind::Template), "\"Condition"),
+    (None, "iot:Connection.Thing.Attributes"),
+    (None, "iot:Connection.Thing.ThingTypeName"),
+    (None, "iot:Certificate."),
+    (None, "aws:SourceIp"),
+    (Some(Kind::Rollout), "\"firmware\":{\"artifact\""),
+    (Some(Kind::Rollout), "${umbel:artifact"),
 ];
 
 impl Change {
@@ -28,6 +36,9 @@ impl Change {
 
     /// The part of the change that needs release 0.3 on every node, if any.
     pub(crate) fn needs_0_3(&self) -> Option<&'static str> {
+        if matches!(self.kind, Kind::Authorizer | Kind::Rule | Kind::Artifact) {
+            return Some(self.kind.singular());
+        }
         let text = match &self.verb {
             Verb::Create(text)
             | Verb::Replace(text)
@@ -40,10 +51,12 @@ impl Change {
         if self.kind == Kind::Setting && self.name.as_str() == HOLD_SETTING {
             return Some(HOLD_SETTING);
         }
+        // Release 0.2 knows this one certificate variable.
+        let text = text.replace("${iot:Certificate.Subject.CommonName}", "");
         let applies = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
         let mut all = SINCE_0_3.into_iter();
         let (_, word) = all.find(|(kind, word)| applies(*kind) && text.contains(word))?;
-        Some(word.trim_matches(['"', ':']))
+        word.trim_start_matches('"').split('"').next()
     }
 }
 

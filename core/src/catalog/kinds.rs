@@ -2,20 +2,22 @@
 
 use crate::{
     access::role,
-    alerts, configurations,
+    alerts, artifacts, authorizers, configurations,
     groups::{self, device_type},
     ids::Name,
     json::JsonObject,
     policy, profiles, provisioning,
     resource::{InvalidField, Kind, ResourceRef, Spec, setting},
-    rollouts, sinks, sites, streams,
+    rollouts, rules, sinks, sites, streams,
     users::{session, token, user},
 };
 
 impl Kind {
     /// Returns the limit on resources of this kind, if it has its own.
     pub(super) fn max_count(self) -> Option<usize> {
-        const LIMITS: [(Kind, usize); 5] = [
+        const LIMITS: [(Kind, usize); 7] = [
+            (Kind::Authorizer, authorizers::AUTHORIZERS_MAX),
+            (Kind::Rule, rules::RULES_MAX),
             (Kind::Profile, profiles::spec::PROFILES_MAX),
             (Kind::Authority, provisioning::ca_spec::CAS_MAX),
             (Kind::AlertRule, alerts::rule_spec::RULES_MAX),
@@ -25,6 +27,11 @@ impl Kind {
         LIMITS
             .into_iter()
             .find_map(|(kind, most)| (kind == self).then_some(most))
+    }
+
+    /// Validates a spec without a catalog, so its references are not checked.
+    pub fn validate(self, name: &Name, spec: &JsonObject) -> Result<(), InvalidField> {
+        self.check(name, spec).map(drop)
     }
 
     /// Validates a spec on its own and returns its dependencies.
@@ -40,6 +47,9 @@ impl Kind {
             Self::AlertRule => alerts::rule_spec::check(name, &spec),
             Self::Channel => alerts::channel_spec::read(name, &spec).map(|_| Vec::new()),
             Self::Silence => alerts::silence_spec::read(name, &spec).map(|_| Vec::new()),
+            Self::Authorizer => authorizers::check(&spec),
+            Self::Rule => rules::check(&spec),
+            Self::Artifact => artifacts::check(name, &spec).map(|()| Vec::new()),
             Self::Group => groups::spec::check(&spec),
             Self::Policy => policy::spec::check(name, spec.fields()).map(|()| Vec::new()),
             Self::Role => role::check(name, &spec),

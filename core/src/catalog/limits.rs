@@ -1,6 +1,7 @@
 //! The limits on the size and the number of resources.
 
 use crate::{
+    artifacts,
     groups::{self, Group},
     ids::Name,
     resource::{
@@ -28,6 +29,7 @@ pub(super) fn check(
         max,
     };
     let before = catalog.get_stored(kind, name);
+    artifacts::check_unchanged(catalog, (kind, name), resource)?;
     if before.is_none() && catalog.len() >= RESOURCES_MAX {
         return Err(full("resources", RESOURCES_MAX));
     }

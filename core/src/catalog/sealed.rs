@@ -26,6 +26,7 @@ impl Kind {
     /// [`encrypt_secrets`] encrypts the secrets of kinds that have such fields.
     pub fn destination_fields(self) -> &'static [&'static str] {
         const KINDS: &[(Kind, &[&str])] = &[
+            (Kind::Authorizer, &["type", "url", "ca"]),
             (Kind::Sink, &["type", "url", "brokers", "tls", "ca", "sasl"]),
             (
                 Kind::Channel,

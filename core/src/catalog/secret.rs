@@ -17,7 +17,10 @@ impl Kind {
             Self::Authority => &["key"],
             Self::Channel => crate::alerts::channel_spec::SECRET_FIELDS,
             Self::Sink => &["password", "key", "secret", "authorization"],
-            Self::Site
+            Self::Authorizer => &["authorization"],
+            Self::Rule
+            | Self::Artifact
+            | Self::Site
             | Self::AlertRule
             | Self::Silence
             | Self::Group

@@ -139,6 +139,18 @@ pub fn decide_update(
     Ok(CertificateUpdate::Changed(Box::new(wanted)))
 }
 
+impl Certificate {
+    /// The origin of a certificate that a user registered without its CA.
+    pub const REGISTERED: &str = "registered";
+    /// The origin of a certificate from `umbel import aws`.
+    pub const IMPORTED: &str = "imported";
+
+    /// Whether the record alone makes the certificate trusted. Other certificates lose their trust with their CA.
+    pub fn is_trusted_without_ca(&self) -> bool {
+        [Self::REGISTERED, Self::IMPORTED].contains(&self.origin.as_str())
+    }
+}
+
 /// The last second that the revocation list can hold.
 pub const UNKNOWN_EXPIRY: Timestamp = Timestamp::from_millis(u32::MAX as u64 * 1000);
 

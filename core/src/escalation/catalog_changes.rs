@@ -9,10 +9,12 @@ use crate::{
     groups::Group,
     ids::Name,
     json::{Json, JsonObject, apply_merge_patch, members},
-    policy::{Holder, PolicyOperation, Versions},
+    policy::{Holder, PolicyOperation, Variable, Versions},
     provisioning::TemplateSpec as Template,
-    resource::{Catalog, Kind, Resource},
+    resource::{Catalog, Kind, Resource, Spec},
+    rules::Rule,
     time::Timestamp,
+    users::token,
 };
 
 impl Permissions {
@@ -118,9 +120,17 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
             let by_mqtt = stored.map(|role| by_mqtt_role(catalog, &role.fields()));
             by_mqtt.fold(Permissions::from_roles(catalog, &roles), Permissions::union)
         },
-        Kind::Token => by_token(catalog, spec),
+        Kind::Token => by_token(catalog, spec).union(by_mqtt_token(catalog, spec)),
+        // An authorizer receives passwords at any address, and can grant any policy.
+        Kind::Authorizer => {
+            Permissions::fleet_wide().union(Permissions::from_predicate(|area, verb| {
+                (area, verb) == (Area::Cluster, Write)
+            }))
+        },
         Kind::Sink => used_by_sink(spec),
-        Kind::Rollout => used_by_rollout(spec).union(by_regrouping(catalog, spec)),
+        Kind::Rollout => used_by_rollout(spec)
+            .union(by_regrouping(catalog, spec))
+            .union(by_bulk_edit(catalog, spec)),
         Kind::Channel => used_by_channel(),
         // A rule's alerts can count and list any device.
         Kind::AlertRule => {
@@ -133,34 +143,56 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
                 (Area::Clients | Area::Shadows, Read) | (Area::Devices, Write)
             )
         }),
+        Kind::Rule => used_by_rule(spec),
         Kind::Profile => used_by_profile(),
         Kind::Group => by_groups(catalog, &names(spec, "parent"), names(spec, "policies")),
         Kind::Policy => {
             let spec = Json::Object(spec.clone()).to_text();
             Permissions::for_policy_document(&Kind::Policy.redact(&spec), Holder::Device(None))
         },
-        Kind::Template => {
-            let resource = Resource {
-                spec: Json::Object(spec.clone()).to_text(),
-                revision: 0,
-                changed_at: Timestamp::default(),
-                changed_by: String::new(),
-            };
-            let template = Template::from_resource(&resource);
-            template.map_or_else(Permissions::none, |template| {
-                by_template(catalog, &template)
-            })
-        },
+        Kind::Template => by_template_spec(catalog, spec),
         // The holder of a CA's key can sign a certificate for any device.
         Kind::Authority => Permissions::fleet_wide(),
         Kind::Site
         | Kind::Silence
+        | Kind::Artifact
         | Kind::Command
         | Kind::Session
         | Kind::Setting
         | Kind::Type
         | Kind::Configuration => Permissions::none(),
     }
+}
+
+fn by_template_spec(catalog: &Catalog, spec: &JsonObject) -> Permissions {
+    let resource = Resource {
+        spec: Json::Object(spec.clone()).to_text(),
+        revision: 0,
+        changed_at: Timestamp::default(),
+        changed_by: String::new(),
+    };
+    let template = Template::from_resource(&resource);
+    template.map_or_else(Permissions::none, |template| {
+        by_template(catalog, &template)
+    })
+}
+
+fn by_bulk_edit(catalog: &Catalog, rollout: &JsonObject) -> Permissions {
+    let edit = rollout_record_patch(rollout);
+    let is_edited = |field| edit.is_some_and(|edit| edit.get(field).is_some());
+    Permissions::for_variables(catalog, |variable| {
+        is_edited(if variable == Variable::ThingType {
+            "type"
+        } else {
+            "attributes"
+        })
+    })
+}
+
+/// A signing token can connect over WebSocket with the policies of its roles.
+fn by_mqtt_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
+    let policies = token::read(&Spec::new(spec)).map(|token| token.mqtt_policies(catalog));
+    Permissions::for_policies(catalog, &policies.unwrap_or_default(), Holder::Any)
 }
 
 /// The users of a role can connect over MQTT with its policy.
@@ -197,6 +229,17 @@ pub(crate) fn by_template(catalog: &Catalog, template: &Template) -> Permissions
         .chain(template.policies.clone())
         .collect();
     Permissions::for_policies(catalog, &policies, Holder::Device(None))
+}
+
+/// A rule reads any topic, and publishes as its author would through the API.
+fn used_by_rule(spec: &JsonObject) -> Permissions {
+    let writes_shadows = Rule::from_spec(spec).is_ok_and(|rule| rule.writes_reserved_topics());
+    Permissions::from_predicate(|area, verb| {
+        matches!(
+            (area, verb),
+            (Area::Devices | Area::Clients, Read | Write) | (Area::Shadows, Read)
+        ) || writes_shadows && area == Area::Shadows
+    })
 }
 
 /// A profile reads any topic, writes the values and shadows of any device, and grants permissions

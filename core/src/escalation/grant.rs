@@ -150,6 +150,14 @@ impl Permissions {
                 after.id
             )));
         }
+        let by_variables = Self::for_variables(catalog, |variable| {
+            before.and_then(|before| variable.read(&before.record.attributes))
+                != variable.read(&after.record.attributes)
+        });
+        self.require(
+            &by_variables,
+            "changing a type or an attribute that a policy reads",
+        )?;
         let none = std::collections::BTreeSet::new();
         let old = before.map_or(&none, |before| &before.record.attributes.groups);
         let new = &after.record.attributes.groups;

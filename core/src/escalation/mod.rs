@@ -5,3 +5,4 @@ mod grant;
 mod policies;
 
 pub use grant::{EscalationError, Grant};
+pub use policies::equivalent_permission;

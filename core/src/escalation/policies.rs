@@ -7,7 +7,7 @@ use crate::{
         Verb::{self, Delete, Read, Write},
     },
     ids::Name,
-    policy::{Action, DEFAULT_DEVICE_POLICY, Holder, Policy},
+    policy::{Action, DEFAULT_DEVICE_POLICY, Holder, Policy, Variable},
     resource::{Catalog, Kind},
 };
 
@@ -54,6 +54,29 @@ impl Permissions {
         each.fold(Self::none(), Self::union)
     }
 
+    /// The permissions needed to change device attributes that policies read. Such a change can enable or disable any statement.
+    pub(super) fn for_variables(
+        catalog: &Catalog,
+        is_changed: impl Fn(Variable<'_>) -> bool,
+    ) -> Self {
+        let readers = catalog.list(Kind::Policy, None).filter(|(_, policy)| {
+            (policy.spec.contains(".Attributes[") || policy.spec.contains(".ThingTypeName"))
+                && Policy::parse(&Kind::Policy.redact(&policy.spec)).is_ok_and(|policy| {
+                    policy
+                        .variables()
+                        .any(|one| one.is_in_record() && is_changed(one))
+                })
+        });
+        readers.fold(Self::none(), |needed, (name, policy)| {
+            let granted =
+                Self::for_policy_document(&Kind::Policy.redact(&policy.spec), Holder::Device(None));
+            needed.union(granted).union(Self::for_removing_policies(
+                catalog,
+                std::slice::from_ref(name),
+            ))
+        })
+    }
+
     /// The permissions needed to take policies away: without a `Deny`, the remaining policies allow more.
     pub(super) fn for_removing_policies(catalog: &Catalog, names: &[Name]) -> Self {
         let mut policies = names.iter().filter_map(|name| {
@@ -69,7 +92,7 @@ impl Permissions {
 }
 
 /// The permission that the API asks for the same action.
-const fn equivalent_permission(action: Action) -> Option<(Area, Verb)> {
+pub const fn equivalent_permission(action: Action) -> Option<(Area, Verb)> {
     Some(match action {
         // The listener decides which client ID a credential may use.
         Action::Connect => return None,

@@ -3,17 +3,17 @@
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, LazyLock},
-};
+use std::sync::{Arc, LazyLock};
 
 use super::{
     action::{Action, Kind},
     built_in,
+    condition::Condition,
     document::{PolicyError, Statement, Subject, parse},
+    extent::DEVICE_ROOTS,
     pattern::{Pattern, Patterns, Values, residuals_after, tokens},
     reserved::client_may_publish,
+    variables::{CLIENT_ID, Context, THING_NAME, Variable},
 };
 use crate::{
     ids::{ClientId, DeviceId, ShadowName},
@@ -22,6 +22,10 @@ use crate::{
 
 /// Characters that would turn a value into a pattern or a filter.
 const WILDCARDS: [char; 4] = ['*', '?', '+', '#'];
+
+/// Replaces `${iot:ClientId}` where it selects the topics of a device. It has no value for a client that presents the
+/// certificate of one device under another ID.
+const DEVICE_CLIENT_ID: &str = "device-client-id";
 
 static DEVICE_DEFAULT: LazyLock<Policy> = LazyLock::new(|| built_in(built_in::DEVICE));
 static APP_DEFAULT: LazyLock<Policy> = LazyLock::new(|| built_in(built_in::APP));
@@ -37,17 +41,6 @@ pub struct Policy {
     constant: Option<Arc<Compiled>>,
 }
 
-/// The values of the policy variables for a connecting client.
-#[derive(Clone, Debug)]
-pub struct Context {
-    /// `${iot:ClientId}`.
-    pub client: ClientId,
-    /// `${iot:Connection.Thing.ThingName}`: the authenticated device.
-    pub thing: Option<DeviceId>,
-    /// Values of other variables by name, such as `iot:Certificate.Subject.CommonName`.
-    pub variables: BTreeMap<String, String>,
-}
-
 /// A policy bound to one client. A check scans the patterns of one action.
 ///
 /// All clients of a policy share its patterns. Each client stores only a value per variable,
@@ -59,10 +52,20 @@ pub struct Compiled {
 }
 
 /// The patterns by action, and their variables by index.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct RuleSet {
     actions: Box<[Rules]>,
+    slots: Vec<Slot>,
+    /// The variables that may need a lookup.
     variables: Vec<Arc<str>>,
+}
+
+/// The source of a value that each client stores.
+#[derive(Debug)]
+enum Slot {
+    Variable(Arc<str>),
+    /// A condition, and whether it applies to `iot:Connect`. It precedes its patterns, and matches the empty text if it holds.
+    Condition(Arc<Condition>, bool),
 }
 
 #[derive(Debug, Default)]
@@ -80,6 +83,10 @@ enum Value {
     Text(Arc<str>),
     /// A value that contains wildcard characters.
     Wild(Arc<str>),
+    /// `None` if the result is unknown.
+    Condition(Option<bool>),
+    /// Follows the values of the slots, so that it costs other clients no memory.
+    Context(Box<Context>),
 }
 
 /// Variable lookup for `Allow` patterns on one resource kind.
@@ -93,27 +100,24 @@ struct DenyValues<'a> {
     values: &'a [Value],
 }
 
-impl Context {
-    /// Creates a context with only a client ID.
-    pub const fn new(client: ClientId) -> Self {
-        Self {
-            client,
-            thing: None,
-            variables: BTreeMap::new(),
-        }
-    }
-
-    fn value(&self, variable: &str) -> Value {
-        match variable {
-            "iot:ClientId" => Value::from_client(&self.client),
-            "iot:Connection.Thing.ThingName" => {
+impl Slot {
+    fn value(&self, context: &Context) -> Value {
+        match self {
+            Self::Variable(name) => match name.as_ref() {
+                DEVICE_CLIENT_ID if context.thing.is_some() && !context.is_thing() => Value::Absent,
+                CLIENT_ID | DEVICE_CLIENT_ID => Value::from_client(&context.client),
                 // A device ID cannot contain wildcards or slashes.
-                self.thing.clone().map_or(Value::Absent, Value::Device)
+                THING_NAME => context.thing.clone().map_or(Value::Absent, Value::Device),
+                _ => Value::from_text(
+                    context
+                        .values(name)
+                        .and_then(|mut values| values.pop())
+                        .unwrap_or_default(),
+                ),
             },
-            _ => self
-                .variables
-                .get(variable)
-                .map_or(Value::Absent, |value| Value::from_text(value)),
+            Self::Condition(condition, is_connect) => {
+                Value::Condition(condition.holds(context, *is_connect))
+            },
         }
     }
 }
@@ -141,12 +145,30 @@ impl Policy {
     /// Creates a policy that allows each action on its pattern. Patterns have no prefix such as
     /// `topic/`.
     pub fn granting(grants: Vec<(Action, String)>) -> Self {
-        let statements = grants.into_iter().map(|(action, pattern)| Statement {
-            allow: true,
+        Self::from_patterns(
+            grants
+                .into_iter()
+                .map(|(action, pattern)| (true, action, pattern)),
+        )
+    }
+
+    /// Like [`Self::granting`], but denies the patterns whose flag is `false`.
+    pub(crate) fn from_patterns(patterns: impl Iterator<Item = (bool, Action, String)>) -> Self {
+        let statements = patterns.map(|(allow, action, pattern)| Statement {
+            allow,
             actions: vec![action],
             resources: vec![format!("{}{pattern}", action.kind().prefix()).into()],
+            condition: None,
         });
         Self::from_statements(statements.collect())
+    }
+
+    /// The variables that it uses, other than the client ID and the thing name.
+    pub(crate) fn variables(&self) -> impl Iterator<Item = Variable<'_>> {
+        self.rules
+            .variables
+            .iter()
+            .filter_map(|name| Variable::parse(name))
     }
 
     pub(super) fn statements(&self) -> &[Statement] {
@@ -186,24 +208,17 @@ impl Policy {
 
     /// Binds the policy to a client. All clients share one binding when the policy has no variables.
     pub fn compile(&self, context: &Context) -> Arc<Compiled> {
-        if let Some(constant) = &self.constant {
-            return Arc::clone(constant);
+        match &self.constant {
+            Some(constant) if !context.is_registered && context.resolved.is_empty() => {
+                Arc::clone(constant)
+            },
+            Some(_) | None => self.rules.bind(context),
         }
-        let values = self
-            .rules
-            .variables
-            .iter()
-            .map(|name| context.value(name))
-            .collect();
-        Arc::new(Compiled {
-            rules: Arc::clone(&self.rules),
-            values,
-        })
     }
 
     fn from_statements(statements: Arc<[Statement]>) -> Self {
         let rules = Arc::new(RuleSet::new(&statements));
-        let constant = rules.variables.is_empty().then(|| {
+        let constant = rules.slots.is_empty().then(|| {
             Arc::new(Compiled {
                 rules: Arc::clone(&rules),
                 values: Box::default(),
@@ -218,6 +233,28 @@ impl Policy {
 }
 
 impl Compiled {
+    /// Returns the client's context. It is kept only if variables need a lookup, or if the certificate is registered.
+    pub fn context(&self) -> Option<&Context> {
+        if let Value::Context(context) = self.values.last()? {
+            Some(context)
+        } else {
+            None
+        }
+    }
+
+    /// Lists the variables that need a lookup. Until [`Self::rebind`] supplies them, they allow nothing and evade no `Deny`.
+    pub fn unresolved(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.rules.variables.iter().filter(|name| {
+            self.context()
+                .is_some_and(|context| context.values(name).is_none())
+        })
+    }
+
+    /// Binds the same policy to another context.
+    pub fn rebind(&self, context: &Context) -> Arc<Self> {
+        self.rules.bind(context)
+    }
+
     /// Whether an action on a resource is granted. The resource is the bare name: a client id, a topic, a filter
     /// without `$share/{group}/`, a thing.
     pub fn allows(&self, action: Action, name: &str) -> bool {
@@ -268,31 +305,95 @@ impl Compiled {
 
 impl RuleSet {
     fn new(statements: &[Statement]) -> Self {
-        let mut variables = Vec::new();
-        let actions = Action::ALL.into_iter().map(|action| {
-            let mut rules = Rules::default();
-            let concerned = statements
-                .iter()
-                .filter(|one| one.actions.contains(&action));
-            for statement in concerned {
-                for resource in &statement.resources {
-                    // Cannot fail, because parsing validated the document.
-                    let tokens = tokens(resource).unwrap_or_default();
-                    for rest in residuals_after(&tokens, action.kind().prefix()) {
-                        let pattern =
-                            Pattern::new(rest, |name| variable_index(&mut variables, name));
-                        if statement.allow {
-                            rules.allow.push(pattern);
-                        } else {
-                            rules.deny.push_unshared(pattern);
-                        }
+        let mut set = Self::default();
+        set.actions = Action::ALL
+            .map(|action| set.rules_for(action, statements))
+            .into();
+        for slot in &set.slots {
+            match slot {
+                Slot::Variable(name) => set.variables.push(Arc::clone(name)),
+                Slot::Condition(condition, _) => {
+                    set.variables.extend(condition.variables().cloned());
+                },
+            }
+        }
+        set.variables.retain(|name| {
+            !matches!(
+                Variable::parse(name),
+                None | Some(Variable::ClientId | Variable::ThingName)
+            )
+        });
+        set.variables.sort_unstable();
+        set.variables.dedup();
+        set
+    }
+
+    fn rules_for(&mut self, action: Action, statements: &[Statement]) -> Rules {
+        let mut rules = Rules::default();
+        for statement in statements
+            .iter()
+            .filter(|one| one.actions.contains(&action))
+        {
+            let guard = statement.condition.clone().map(|condition| {
+                self.slot_index(Slot::Condition(condition, action == Action::Connect))
+            });
+            for resource in &statement.resources {
+                let mut resource = resource.to_string();
+                if statement.allow && resource.contains(CLIENT_ID) {
+                    for root in DEVICE_ROOTS {
+                        resource = resource.replace(
+                            &format!("{root}${{{CLIENT_ID}}}"),
+                            &format!("{root}${{{DEVICE_CLIENT_ID}}}"),
+                        );
+                    }
+                }
+                // Cannot fail, because parsing validated the document.
+                let tokens = tokens(&resource).unwrap_or_default();
+                for rest in residuals_after(&tokens, action.kind().prefix()) {
+                    let pattern = Pattern::new(rest, |name| {
+                        self.slot_index(Slot::Variable(Arc::clone(name)))
+                    })
+                    .after(guard);
+                    if statement.allow {
+                        rules.allow.push(pattern);
+                    } else {
+                        rules.deny.push_unshared(pattern);
                     }
                 }
             }
-            rules
+        }
+        rules
+    }
+
+    /// Returns the index of a slot, and adds the slot if necessary. One document cannot exhaust the indexes.
+    fn slot_index(&mut self, slot: Slot) -> u16 {
+        let known = self.slots.iter().position(|other| match (other, &slot) {
+            (Slot::Variable(one), Slot::Variable(other)) => one == other,
+            (Slot::Condition(one, is_connect), Slot::Condition(other, is_too)) => {
+                Arc::ptr_eq(one, other) && is_connect == is_too
+            },
+            _ => false,
         });
-        let actions = actions.collect();
-        Self { actions, variables }
+        let index = known.unwrap_or_else(|| {
+            self.slots.push(slot);
+            self.slots.len() - 1
+        });
+        u16::try_from(index).unwrap_or(u16::MAX)
+    }
+
+    fn bind(self: &Arc<Self>, context: &Context) -> Arc<Compiled> {
+        let is_needed = context.is_registered
+            || !context.resolved.is_empty()
+            || self
+                .variables
+                .iter()
+                .any(|name| context.values(name).is_none());
+        let values = self.slots.iter().map(|slot| slot.value(context));
+        let values = values.chain(is_needed.then(|| Value::Context(Box::new(context.clone()))));
+        Arc::new(Compiled {
+            rules: Arc::clone(self),
+            values: values.collect(),
+        })
     }
 }
 
@@ -320,7 +421,10 @@ impl Value {
 impl Values for DenyValues<'_> {
     fn value(&self, variable: u16) -> Option<&str> {
         match self.values.get(usize::from(variable))? {
-            Value::Absent => None,
+            Value::Absent | Value::Context(_) => None,
+            // No name contains NUL.
+            Value::Condition(Some(false)) => Some("\0"),
+            Value::Condition(_) => Some(""),
             Value::Device(device) => Some(device.as_str()),
             Value::Client(client) => Some(client.as_str()),
             Value::Text(text) | Value::Wild(text) => Some(text),
@@ -335,7 +439,10 @@ impl Values for DenyValues<'_> {
 impl Values for AllowValues<'_> {
     fn value(&self, variable: u16) -> Option<&str> {
         let text = match self.values.get(usize::from(variable))? {
-            Value::Absent | Value::Wild(_) => return None,
+            Value::Condition(Some(true)) => "",
+            Value::Absent | Value::Wild(_) | Value::Condition(_) | Value::Context(_) => {
+                return None;
+            },
             Value::Device(device) => return Some(device.as_str()),
             Value::Client(client) => client.as_str(),
             Value::Text(text) => text,
@@ -348,19 +455,6 @@ impl Values for AllowValues<'_> {
 
 fn is_usable(value: &str) -> bool {
     !value.contains(WILDCARDS)
-}
-
-/// Returns the index of a variable, assigning one if necessary. One document cannot exhaust the
-/// indexes. If a merge did, the last index has no value and matches nothing.
-fn variable_index(variables: &mut Vec<Arc<str>>, name: &Arc<str>) -> u16 {
-    let at = variables
-        .iter()
-        .position(|other| other == name)
-        .unwrap_or_else(|| {
-            variables.push(Arc::clone(name));
-            variables.len() - 1
-        });
-    u16::try_from(at).unwrap_or(u16::MAX)
 }
 
 fn built_in(json: &str) -> Policy {

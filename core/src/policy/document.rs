@@ -6,12 +6,13 @@
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
+use std::{fmt, sync::Arc};
 
 use thiserror::Error;
 
 use super::{
     action::{self, Action, MatchedActions},
+    condition::Condition,
     resource::{self, Resource},
 };
 use crate::json::{self, Json, JsonError, JsonLimits, JsonObject};
@@ -24,9 +25,6 @@ pub const PATTERNS_MAX: usize = 2_000;
 
 /// The one version of the language that has variables.
 const VERSION: &str = "2012-10-17";
-
-/// The one condition key that is supported.
-const IS_ATTACHED: &str = "iot:Connection.Thing.IsAttached";
 
 /// The supported statement elements. The next list has elements of other AWS policy types.
 const ELEMENTS: [&str; 5] = ["Sid", "Effect", "Action", "Resource", "Condition"];
@@ -101,20 +99,6 @@ pub enum Subject {
     App,
 }
 
-impl Subject {
-    /// The variables that get a value when such a client connects.
-    pub const fn variables(self) -> &'static [&'static str] {
-        match self {
-            Self::Device => &[
-                "iot:ClientId",
-                "iot:Connection.Thing.ThingName",
-                "iot:Certificate.Subject.CommonName",
-            ],
-            Self::App => &["iot:ClientId"],
-        }
-    }
-}
-
 /// A parsed statement.
 #[derive(Clone, Debug)]
 pub(super) struct Statement {
@@ -122,6 +106,7 @@ pub(super) struct Statement {
     pub(super) actions: Vec<Action>,
     /// Patterns of the form `kind/name`, already validated.
     pub(super) resources: Vec<Box<str>>,
+    pub(super) condition: Option<Arc<Condition>>,
 }
 
 /// Reads a document into statements.
@@ -173,14 +158,10 @@ fn statement(
         return Err(PolicyError::Unsupported { place, element });
     }
     check_known_elements(members, place, &ELEMENTS)?;
-    if let Some(condition) = members.get("Condition")
-        && (subject != Subject::Device || !is_attached(condition))
-    {
-        let cause = format!(
-            "the only supported condition is {{\"Bool\": {{\"{IS_ATTACHED}\": \"true\"}}}}, in a policy for devices"
-        );
-        return Err(value(place, "Condition", condition, cause));
-    }
+    let condition = members.get("Condition").map(|json| {
+        Condition::parse(json, subject).map_err(|cause| value(place, "Condition", json, cause))
+    });
+    let condition = condition.transpose()?.map(Arc::new);
     let mut parts = Parts {
         place,
         allow: allows(required(members, place, "Effect")?, place)?,
@@ -212,22 +193,7 @@ fn statement(
         parts.resources.push((text, read));
     }
     parts.check()?;
-    Ok(parts.into_statement())
-}
-
-/// Whether a condition only requires what holds for every device: that its certificate is attached to it.
-fn is_attached(condition: &Json) -> bool {
-    fn only<'a>(json: &'a Json, key: &str) -> Option<&'a Json> {
-        let Json::Object(members) = json else {
-            return None;
-        };
-        members.get(key).filter(|_| members.iter().count() == 1)
-    }
-    let wanted = only(condition, "Bool").and_then(|keys| only(keys, IS_ATTACHED));
-    match wanted.map(Json::one_or_more) {
-        Some([value]) => *value == Json::Bool(true) || value.as_str() == Some("true"),
-        Some(_) | None => false,
-    }
+    Ok(parts.into_statement(condition))
 }
 
 fn allows(effect: &Json, place: PolicyLocation) -> Result<bool, PolicyError> {
@@ -264,6 +230,15 @@ impl Parts<'_> {
                 return Err(self.value_error("Resource", text, cause));
             }
         }
+        // Many fleets copied the policy of AWS's jobs tutorial, which allows job actions on a topic.
+        if self.allow
+            && self
+                .actions
+                .iter()
+                .all(|(text, _)| text.contains("JobExecution"))
+        {
+            return Ok(());
+        }
         if is_wrong(idle_actions.len(), self.actions.len())
             && let Some((text, named)) = idle_actions.first()
         {
@@ -281,7 +256,7 @@ impl Parts<'_> {
         Ok(())
     }
 
-    fn into_statement(self) -> Statement {
+    fn into_statement(self, condition: Option<Arc<Condition>>) -> Statement {
         let mut actions: Vec<_> = self
             .actions
             .into_iter()
@@ -292,6 +267,7 @@ impl Parts<'_> {
         let resources = self.resources.into_iter();
         Statement {
             allow: self.allow,
+            condition,
             actions,
             resources: resources
                 .filter_map(|(_, read)| read.into_local())

@@ -3,13 +3,13 @@
 use super::{
     action::{Action, Kind},
     compiled::Policy,
-    document::Subject,
     pattern::{residuals_after, tokens},
     resource::can_match,
+    variables::{CLIENT_ID, COMMON_NAME, THING_NAME},
 };
 
 /// Topic prefixes that are followed by a device ID.
-const DEVICE_ROOTS: [&str; 4] = [
+pub(super) const DEVICE_ROOTS: [&str; 4] = [
     "umbel/devices/",
     "$aws/things/",
     "$aws/commands/things/",
@@ -77,7 +77,8 @@ fn is_own(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
         let variable = level
             .strip_prefix("${")
             .and_then(|rest| rest.strip_suffix('}'));
-        let is_variable = variable.is_some_and(|name| Subject::Device.variables().contains(&name));
+        let is_variable =
+            variable.is_some_and(|name| [CLIENT_ID, THING_NAME, COMMON_NAME].contains(&name));
         let is_at_id = match kind {
             Kind::Topic | Kind::TopicFilter => DEVICE_ROOTS.contains(&prefix.as_str()),
             Kind::Client | Kind::Thing | Kind::None => true,

@@ -9,7 +9,7 @@
 //! A check scans the patterns of one action and does not allocate. Some topics are reserved for the
 //! server regardless of policy; see [`client_may_publish`].
 //!
-//! A partly understood policy would be a security hole. The parser therefore rejects most
+//! A partly understood policy would be a security hole. The parser therefore rejects unknown
 //! conditions, `NotAction`, `NotResource`, `Principal`, variables that never have a value, and
 //! patterns that cannot match. The error names the statement, element and value. Because clients
 //! choose their IDs, a variable without a usable value grants nothing and evades no `Deny`.
@@ -17,22 +17,25 @@
 mod action;
 pub mod built_in;
 mod compiled;
+mod condition;
 mod document;
 mod extent;
 mod pattern;
 mod reserved;
 mod resource;
 pub(crate) mod spec;
+mod variables;
 pub(crate) mod versions;
 
 pub use action::Action;
-pub use compiled::{Compiled, Context, Policy};
+pub use compiled::{Compiled, Policy};
 pub use document::{PATTERNS_MAX, POLICY_BYTES_MAX, PolicyError, PolicyLocation, Subject};
 pub use extent::Holder;
 pub use reserved::client_may_publish;
+pub use variables::{Context, NAME_ATTRIBUTES, Variable};
 pub use versions::{PolicyOperation, VERSIONS_MAX, Version, Versions};
 
-pub(crate) use pattern::LEVEL;
+pub(crate) use pattern::{LEVEL, NOT_RESERVED};
 
 /// The name of the catalog policy for devices whose certificates have no other policies.
 pub const DEFAULT_DEVICE_POLICY: &str = "device";

@@ -5,8 +5,10 @@ mod tests;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-/// A pseudo-variable that matches one topic level. Only policies generated from profiles use it.
+/// A pseudo-variable that matches one topic level. Only generated policies use it.
 pub(crate) const LEVEL: &str = "+";
+/// A pseudo-variable that matches no text, and fails before a `$`, like a leading MQTT wildcard.
+pub(crate) const NOT_RESERVED: &str = "^";
 
 /// One element of a pattern as written.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +20,26 @@ pub(super) enum Token {
     One,
     /// `${name}`.
     Variable(Arc<str>),
+}
+
+impl Token {
+    pub(super) const fn variable(&self) -> Option<&Arc<str>> {
+        if let Self::Variable(name) = self {
+            Some(name)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the character as written, for comparisons without wildcards.
+    pub(super) const fn literal(&self) -> Option<char> {
+        match self {
+            Self::Character(character) => Some(*character),
+            Self::Any => Some('*'),
+            Self::One => Some('?'),
+            Self::Variable(_) => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +76,7 @@ enum Part {
     One,
     /// Everything up to the next `/`.
     Level,
+    NotReserved,
     /// An index into the policy's variables.
     Variable(u16),
 }
@@ -156,6 +179,7 @@ impl Pattern {
                 Token::Any => Part::Any,
                 Token::One => Part::One,
                 Token::Variable(name) if **name == *LEVEL => Part::Level,
+                Token::Variable(name) if **name == *NOT_RESERVED => Part::NotReserved,
                 Token::Variable(name) => Part::Variable(rank(name)),
             };
             if !literal.is_empty() {
@@ -168,6 +192,17 @@ impl Pattern {
         }
         Self {
             parts: parts.into_boxed_slice(),
+        }
+    }
+
+    /// Puts a variable before the pattern.
+    pub(super) fn after(self, variable: Option<u16>) -> Self {
+        Self {
+            parts: variable
+                .map(Part::Variable)
+                .into_iter()
+                .chain(self.parts)
+                .collect(),
         }
     }
 
@@ -254,7 +289,7 @@ impl Part {
             Self::Variable(variable) => {
                 values.is_any_without_value() && values.value(*variable).is_none()
             },
-            Self::Literal(_) | Self::One | Self::Level => false,
+            Self::Literal(_) | Self::One | Self::Level | Self::NotReserved => false,
         }
     }
 
@@ -267,6 +302,7 @@ impl Part {
             Self::One => skip_one(text),
             Self::Level => text.get(text.find('/').unwrap_or(text.len())..),
             Self::Any => Some(text),
+            Self::NotReserved => (!text.starts_with('$')).then_some(text),
         }
     }
 
@@ -275,7 +311,7 @@ impl Part {
         match self {
             Self::Literal(literal) => Some(literal.len()),
             Self::Variable(variable) => values.value(*variable).map(str::len),
-            Self::One | Self::Level | Self::Any => None,
+            Self::One | Self::Level | Self::NotReserved | Self::Any => None,
         }
     }
 }

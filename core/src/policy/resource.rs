@@ -4,6 +4,7 @@ use super::{
     action::Kind,
     document::Subject,
     pattern::{NoValues, Pattern, Token, TokenError, residuals_after, tokens},
+    variables::Variable,
 };
 use crate::spelling;
 
@@ -72,14 +73,14 @@ pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
     let tokens = match tokens(local) {
         Ok(tokens) => tokens,
         Err(TokenError::Unclosed) => return Err("a `${` is not closed".to_owned()),
-        Err(TokenError::Variable(name)) => return Err(unknown_variable_error(&name, subject)),
+        Err(TokenError::Variable(name)) => {
+            return Err(Variable::parse_for(&name, subject)
+                .err()
+                .unwrap_or_default());
+        },
     };
-    for token in &tokens {
-        if let Token::Variable(name) = token
-            && !subject.variables().contains(&name.as_ref())
-        {
-            return Err(unknown_variable_error(name, subject));
-        }
+    for name in tokens.iter().filter_map(Token::variable) {
+        Variable::check_substitution(name, subject)?;
     }
     let begins = |kind: &str| !residuals_after(&tokens, kind).is_empty();
     if Kind::ALL.iter().any(|kind| begins(kind.prefix())) {
@@ -93,18 +94,6 @@ pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
         "unknown resource type; expected one of {}",
         kinds.join(", ")
     ))
-}
-
-fn unknown_variable_error(name: &str, subject: Subject) -> String {
-    let known: Vec<_> = subject
-        .variables()
-        .iter()
-        .map(|name| format!("${{{name}}}"))
-        .collect();
-    format!(
-        "the variable ${{{name}}} never has a value here; available variables: {}",
-        known.join(", ")
-    )
 }
 
 /// Returns the resource part of an ARN (given without `arn:`), or `None` for another service.

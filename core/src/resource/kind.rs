@@ -45,10 +45,16 @@ pub enum Kind {
     Silence,
     /// An adapter for third-party devices.
     Profile,
+    /// An external service that authenticates clients.
+    Authorizer,
+    /// A SQL statement that routes messages.
+    Rule,
+    /// A firmware file.
+    Artifact,
 }
 
 impl Kind {
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 23] = [
         Self::Site,
         Self::Group,
         Self::Policy,
@@ -69,6 +75,9 @@ impl Kind {
         Self::AlertRule,
         Self::Silence,
         Self::Profile,
+        Self::Authorizer,
+        Self::Rule,
+        Self::Artifact,
     ];
 
     /// Returns whether users can write this kind. Nodes create the others, which users can only
@@ -100,6 +109,9 @@ impl Kind {
             Self::Sink => "sink",
             Self::Stream => "stream",
             Self::Profile => "profile",
+            Self::Authorizer => "authorizer",
+            Self::Rule => "rule",
+            Self::Artifact => "artifact",
         }
     }
 
@@ -126,6 +138,9 @@ impl Kind {
             Self::Sink => "sinks",
             Self::Stream => "streams",
             Self::Profile => "profiles",
+            Self::Authorizer => "authorizers",
+            Self::Rule => "rules",
+            Self::Artifact => "artifacts",
         }
     }
 
@@ -158,6 +173,9 @@ impl Kind {
             Self::Silence => 18,
             Self::Profile => 19,
             Self::Setting => 20,
+            Self::Authorizer => 21,
+            Self::Rule => 22,
+            Self::Artifact => 23,
         }
     }
 
@@ -175,6 +193,7 @@ impl Kind {
             | Self::Type
             | Self::Configuration
             | Self::Command
+            | Self::Artifact
             | Self::Setting => &[],
             Self::Rollout => &[
                 Self::Group,
@@ -183,12 +202,13 @@ impl Kind {
                 Self::Command,
                 Self::Channel,
                 Self::AlertRule,
+                Self::Artifact,
             ],
             Self::AlertRule => &[Self::Channel],
             Self::Silence => &[Self::Channel, Self::AlertRule],
-            Self::Stream | Self::Profile => &[Self::Sink],
+            Self::Stream | Self::Rule | Self::Profile => &[Self::Sink],
             Self::Authority => &[Self::Site, Self::Policy, Self::Template],
-            Self::Group | Self::Role | Self::Template => &[Self::Policy],
+            Self::Group | Self::Role | Self::Authorizer | Self::Template => &[Self::Policy],
             Self::User => &[Self::Policy, Self::Role],
             Self::Token | Self::Session => &[Self::Policy, Self::Role, Self::User],
         }

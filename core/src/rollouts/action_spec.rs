@@ -11,13 +11,14 @@ use crate::{
     topic::ShadowKind,
 };
 
-const ACTIONS: [&str; 6] = [
+const ACTIONS: [&str; 7] = [
     "configuration",
     "job",
     "command",
     "shadow",
     "renew_certificate",
     "edit",
+    "firmware",
 ];
 /// Maximum size of a job document, as in AWS.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
@@ -33,6 +34,7 @@ pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, Invalid
     match word.as_ref() {
         "configuration" => configuration(&action),
         "job" => job(&action),
+        "firmware" => firmware(catalog, &action),
         "command" => command(catalog, &action),
         "shadow" => shadow(&action),
         "edit" => {
@@ -77,6 +79,41 @@ fn job(spec: &Spec<'_>) -> Result<Action, InvalidField> {
     Ok(Action::Job {
         document: document.into(),
         namespace,
+        firmware: None,
+    })
+}
+
+fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
+    spec.deny_unknown_fields(&["artifact", "download_origin", "certificate_file"])?;
+    let (name, origin) = (
+        spec.required("artifact", Spec::name)?,
+        spec.text("download_origin")?,
+    );
+    if origin.is_some_and(|origin| !origin.starts_with("https://")) {
+        return Err(spec.error(
+            "download_origin",
+            "must be the address of the HTTPS API, like `https://fleet.example.com:8444`",
+        ));
+    }
+    let (artifact, certificate_file) = (
+        catalog.artifact(&name),
+        spec.text("certificate_file")?.unwrap_or_default(),
+    );
+    let document = artifact
+        .as_ref()
+        .map(|artifact| artifact.job_document(&name, origin, certificate_file));
+    Ok(Action::Job {
+        document: Json::Object(apply_merge_patch(
+            &JsonObject::default(),
+            &document.unwrap_or_default(),
+        ))
+        .to_text()
+        .into(),
+        namespace: None,
+        firmware: Some(super::definition::Firmware {
+            artifact: name,
+            version: artifact.map(|artifact| artifact.version),
+        }),
     })
 }
 

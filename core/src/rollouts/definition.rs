@@ -69,6 +69,8 @@ pub enum Action {
         document: Arc<str>,
         /// A namespace has its own topics.
         namespace: Option<Name>,
+        /// Set if the job installs an artifact.
+        firmware: Option<Firmware>,
     },
     Command(Command),
     /// Merge a patch into a shadow's `desired` section, and wait until the device reports it.
@@ -79,11 +81,31 @@ pub enum Action {
     Edit(JsonObject),
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Firmware {
+    pub artifact: Name,
+    /// `None` if the artifact does not exist.
+    pub version: Option<String>,
+}
+
+impl Firmware {
+    /// Whether the details of a job report the new version. The OTA agents of `FreeRTOS` put it into `reason`.
+    pub(super) fn is_reported<'a>(&self, detail: impl Fn(&str) -> Option<&'a String>) -> bool {
+        let reported = detail("version")
+            .map(String::as_str)
+            .or_else(|| detail("reason")?.strip_prefix("accepted v"));
+        reported.is_some() && reported == self.version.as_deref()
+    }
+}
+
 impl Action {
     /// Returns the field name in a spec.
     pub const fn field_name(&self) -> &'static str {
         match self {
             Self::Configuration(..) => "configuration",
+            Self::Job {
+                firmware: Some(_), ..
+            } => "firmware",
             Self::Job { .. } => "job",
             Self::Command(_) => "command",
             Self::Shadow(..) => "shadow",

@@ -192,6 +192,22 @@ impl Batch<'_> {
                 Some("the device reported success, but has no new certificate".into());
             status = Status::Failed;
         }
+        let details = update.details.as_ref().unwrap_or(&execution.details);
+        if status == Status::Succeeded
+            && let Some(Action::Job {
+                firmware: Some(firmware),
+                ..
+            }) = self
+                .rollout(&execution.key)
+                .map(|one| &one.definition.action)
+            && !firmware.is_reported(|name| details.get(name))
+        {
+            execution.reason = Some(
+                "the device reported success, but not the new version in `statusDetails.version`"
+                    .into(),
+            );
+            status = Status::Failed;
+        }
         self.report(&mut execution, status, update.details, update.step);
         Ok(execution)
     }

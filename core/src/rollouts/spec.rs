@@ -210,6 +210,12 @@ fn check_start(
         Action::Command(command) if catalog.is_deprecated(&command.name) => {
             wrong(format!("the command `{}` is deprecated", command.name))
         },
+        Action::Job {
+            firmware: Some(firmware),
+            ..
+        } if firmware.version.is_none() => {
+            wrong(format!("there is no artifact `{}`", firmware.artifact))
+        },
         Action::Edit(patch) => action_spec::check_record_patch(catalog, patch).or_else(wrong),
         Action::Command(_) | Action::Job { .. } | Action::Shadow(..) | Action::RenewCertificate => {
             Ok(())

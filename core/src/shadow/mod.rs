@@ -7,6 +7,7 @@
 mod delta;
 mod document;
 mod error;
+mod import;
 mod merge;
 mod pending;
 #[cfg(test)]

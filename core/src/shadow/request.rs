@@ -29,6 +29,8 @@ pub enum Origin {
         /// change the client's own shadows.
         epoch: SessionEpoch,
     },
+    /// An update whose payload is a whole document from AWS. Since 0.3.
+    Import,
 }
 
 impl Origin {
@@ -36,7 +38,7 @@ impl Origin {
     pub const fn is_mqtt(&self) -> bool {
         match self {
             Self::Mqtt { .. } | Self::Connection { .. } => true,
-            Self::Http => false,
+            Self::Http | Self::Import => false,
         }
     }
 }

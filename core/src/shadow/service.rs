@@ -53,6 +53,7 @@ pub fn handle(
     };
     match request.verb {
         Verb::Get => call.get(),
+        Verb::Update if request.origin == Origin::Import => call.import(),
         Verb::Update => call.update(),
         Verb::Delete => call.delete(),
     }
@@ -80,6 +81,7 @@ pub fn handle_retry(
     };
     match request.verb {
         Verb::Get => call.get(),
+        Verb::Update if request.origin == Origin::Import => call.import(),
         Verb::Update => call.replay_update(version),
         Verb::Delete => call.replay_delete(version),
     }
@@ -132,7 +134,7 @@ pub fn reject(
     let token = salvage_token(&request.payload);
     let rejection = reply::encode_rejection(error, now, token.as_deref());
     let message = match request.origin {
-        Origin::Http => None,
+        Origin::Http | Origin::Import => None,
         Origin::Mqtt { .. } | Origin::Connection { .. } => Some(build_message(
             device,
             request,
@@ -182,7 +184,7 @@ impl RequestContext<'_> {
         let body = reply::encode_get_accepted(self.current, document, self.now, token.as_deref());
         let messages = match self.request.origin {
             // The response to an HTTP get is not published.
-            Origin::Http => Vec::new(),
+            Origin::Http | Origin::Import => Vec::new(),
             Origin::Mqtt { .. } | Origin::Connection { .. } => {
                 vec![self.message(Operation::GetAccepted, &body)]
             },
@@ -204,6 +206,21 @@ impl RequestContext<'_> {
         match decided {
             Ok((update, next)) => self.updated(&update, next, token),
             Err(error) => self.rejected(error, token),
+        }
+    }
+
+    /// Idempotent, so a retry needs no special case.
+    fn import(self) -> Outcome {
+        match super::import::imported(self.current, &self.request.payload, self.now, self.limits) {
+            Ok(Some(next)) => replace_shadow(
+                self.device,
+                &self.request.shadow,
+                (self.current, next),
+                self.now,
+                self.limits,
+            ),
+            Ok(None) => self.get(),
+            Err(error) => self.rejected(error, None),
         }
     }
 
@@ -290,7 +307,7 @@ impl RequestContext<'_> {
     fn rejected(self, error: ShadowError, token: Option<&str>) -> Outcome {
         let rejection = reply::encode_rejection(error, self.now, token);
         let messages = match self.request.origin {
-            Origin::Http => Vec::new(),
+            Origin::Http | Origin::Import => Vec::new(),
             Origin::Mqtt { .. } | Origin::Connection { .. } => {
                 vec![self.message(Operation::rejected(self.request.verb), &rejection.body)]
             },

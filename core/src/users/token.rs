@@ -1,7 +1,7 @@
 //! API tokens, with which a program acts for a user.
 
 use crate::{
-    access::{ROLES_MAX, role},
+    access::{ROLES_MAX, policy_of_role, role},
     ids::Name,
     resource::{
         Catalog, ENCRYPTED_PREFIX, InvalidField, Kind, REDACTED_SECRET, Resource, ResourceRef,
@@ -30,6 +30,21 @@ pub struct Token {
 }
 
 impl Token {
+    /// Names the MQTT policies of the roles that the token shares with its user. A policy cannot honor a device scope, so a
+    /// token with one has none.
+    pub fn mqtt_policies(&self, catalog: &Catalog) -> Vec<Name> {
+        let user = catalog
+            .get(Kind::User, &self.user)
+            .filter(|_| self.is_for_aws && self.devices.is_none());
+        let roles = user
+            .into_iter()
+            .flat_map(|user| super::User::from_resource(user).roles);
+        let shared = roles.filter(|role| self.roles.is_empty() || self.roles.contains(role));
+        shared
+            .filter_map(|role| policy_of_role(catalog.get(Kind::Role, &role)?))
+            .collect()
+    }
+
     pub fn from_resource(resource: &Resource) -> Option<Self> {
         read(&Spec::new(&resource.fields())).ok()
     }
@@ -52,7 +67,7 @@ pub(crate) fn count(catalog: &Catalog, user: &Name) -> usize {
     theirs.filter(|(kind, _)| *kind == Kind::Token).count()
 }
 
-fn read(spec: &Spec<'_>) -> Result<Token, InvalidField> {
+pub(crate) fn read(spec: &Spec<'_>) -> Result<Token, InvalidField> {
     let known = ["description", "user", "roles", "devices", "expires_at"];
     spec.deny_unknown_fields(&[&known[..], &["secret", "aws", "signing_key"]].concat())?;
     spec.text("description")?;

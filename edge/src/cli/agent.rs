@@ -96,6 +96,14 @@ fn with_hooks(builder: ClientBuilder, folder: &Folder, hooks: &Hooks) -> ClientB
     if let Some(hook) = hook(hooks.on_job.as_deref(), hooks.timeout) {
         builder = builder.on_job(move |job| hook.execute(job));
     }
+    if let Some((version, install)) = hook(hooks.firmware_version.as_deref(), hooks.timeout)
+        .zip(hook(hooks.on_firmware.as_deref(), hooks.timeout))
+    {
+        builder = builder.on_firmware(
+            move || version.output(),
+            move |firmware| install.install(firmware),
+        );
+    }
     if let Some(hook) = hook(hooks.on_interrupted.as_deref(), hooks.timeout) {
         builder = builder.on_interrupted(move |execution| hook.execute(execution));
     }

@@ -198,6 +198,22 @@ pub(super) struct Hooks {
     /// Runs a job. Same exit codes as --on-command
     #[arg(long, value_name = "COMMAND", env = "UMBEL_EDGE_ON_JOB")]
     pub(super) on_job: Option<String>,
+    /// Installs the verified file `UMBEL_FIRMWARE_FILE`. It may restart the device
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        env = "UMBEL_EDGE_ON_FIRMWARE",
+        requires = "firmware_version"
+    )]
+    pub(super) on_firmware: Option<String>,
+    /// Prints the version of the running firmware
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        env = "UMBEL_EDGE_FIRMWARE_VERSION",
+        requires = "on_firmware"
+    )]
+    pub(super) firmware_version: Option<String>,
     /// Determines the result of an interrupted command or job at the next start. Same exit codes as --on-command
     #[arg(long, value_name = "COMMAND", env = "UMBEL_EDGE_ON_INTERRUPTED")]
     pub(super) on_interrupted: Option<String>,

@@ -61,6 +61,23 @@ impl Hook {
         self.run(&[], Vec::new())?.success()
     }
 
+    pub(super) fn output(&self) -> Result<String, String> {
+        let result = self.run(&[], Vec::new())?;
+        result.success().map(|()| result.output)
+    }
+
+    pub(super) fn install(&self, firmware: &crate::Firmware) -> Result<(), String> {
+        let variables = [
+            ("UMBEL_FIRMWARE_FILE", &*firmware.path.to_string_lossy()),
+            ("UMBEL_FIRMWARE_VERSION", &firmware.version),
+            (
+                "UMBEL_FIRMWARE_SIGNATURE",
+                firmware.signature.as_deref().unwrap_or_default(),
+            ),
+        ];
+        self.run(&variables, Vec::new())?.success()
+    }
+
     pub(super) fn execute(&self, execution: &Execution) -> Outcome {
         let kind = match execution.kind {
             ExecutionKind::Command => "command",

@@ -82,6 +82,21 @@ pub(super) struct Settings {
 }
 
 impl ClientBuilder {
+    /// Installs the firmware of rollouts. `version` returns the running version. `install` gets the verified file once, and may
+    /// restart the device. The job succeeds when `version` returns the new version, within [`Self::confirm_within`] after the
+    /// installation or the restart.
+    pub fn on_firmware(
+        mut self,
+        version: impl Fn() -> Result<String, String> + Send + Sync + 'static,
+        install: impl Fn(&super::Firmware) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.handlers.firmware = Some(super::firmware::FirmwareHandlers {
+            version: Box::new(version),
+            install: Arc::new(install),
+        });
+        self
+    }
+
     pub(super) fn new(dir: &Path) -> Self {
         Self {
             folder: Folder::new(dir),

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{handlers::call, shared::Shared};
+use super::{firmware, handlers::call, shared::Shared};
 use crate::{Result, error::sanitize_line, files, folder, mqtt::MqttConnection};
 
 /// AWS accepts ten details, and the reason uses one of them.
@@ -166,7 +166,9 @@ pub(super) fn complete<P: Protocol>(shared: &Shared, mut record: Record) -> bool
     let (kind, id) = (P::KIND, record.execution.id.clone());
     let outcome = match &record.step {
         Step::Finished(outcome) => Ok(outcome.clone()),
-        Step::Started if !P::is_repeatable(&record.execution) => {
+        Step::Started
+            if !is_firmware::<P>(shared, &record) && !P::is_repeatable(&record.execution) =>
+        {
             Ok(interrupted(shared, &record.execution))
         },
         Step::Received | Step::Started => match begin::<P>(shared, &mut record) {
@@ -215,8 +217,16 @@ fn begin<P: Protocol>(shared: &Shared, record: &mut Record) -> Option<Result<Out
     if let Err(error) = save(shared, record) {
         return Some(unsafe_to_run(error));
     }
+    if is_firmware::<P>(shared, record) {
+        return firmware::execute(shared, &record.execution, record.number).map(Ok);
+    }
     let outcome = call(|| P::execute(shared, &record.execution));
     Some(Ok(outcome.unwrap_or_else(Outcome::failed)))
+}
+
+/// A firmware job continues after a restart.
+fn is_firmware<P: Protocol>(shared: &Shared, record: &Record) -> bool {
+    P::KIND == ExecutionKind::Job && firmware::is_firmware_job(shared, &record.execution)
 }
 
 fn interrupted(shared: &Shared, execution: &Execution) -> Outcome {

@@ -24,6 +24,7 @@ pub(super) struct Handlers {
     pub(super) health: Option<HealthCheck>,
     pub(super) command: Option<ExecutionHandler>,
     pub(super) job: Option<ExecutionHandler>,
+    pub(super) firmware: Option<super::firmware::FirmwareHandlers>,
     pub(super) interrupted: Option<ExecutionHandler>,
     /// Keyed by shadow name.
     pub(super) deltas: BTreeMap<Option<String>, DeltaHandler>,

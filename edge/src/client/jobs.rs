@@ -13,7 +13,7 @@ use crate::{Result, mqtt::MqttConnection};
 
 struct Jobs;
 
-fn topic(shared: &Shared, rest: &str) -> String {
+pub(super) fn topic(shared: &Shared, rest: &str) -> String {
     format!("$aws/things/{}/jobs/{rest}", shared.access.device)
 }
 
@@ -23,6 +23,7 @@ pub(super) fn filters(shared: &Shared) -> Vec<String> {
 }
 
 pub(super) fn run(shared: &Shared) {
+    super::firmware::report_version(shared);
     let mut goes_on = execution::resume::<Jobs>(shared);
     while goes_on && shared.wait_for(&PendingFetch::Jobs) {
         goes_on = run_pending(shared);

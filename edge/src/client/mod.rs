@@ -16,6 +16,7 @@ mod configuration;
 mod connection;
 mod delivery;
 mod execution;
+mod firmware;
 mod handlers;
 mod jobs;
 mod renewal;
@@ -39,6 +40,7 @@ pub use self::{
     builder::ClientBuilder,
     configuration::Configuration,
     execution::{Execution, ExecutionKind, Outcome},
+    firmware::Firmware,
 };
 use crate::{Error, Identity, Item, Queue, Response, Result, Status, http::JSON, queue::Lane};
 

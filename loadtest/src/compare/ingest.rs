@@ -10,7 +10,7 @@ use std::{
     fs,
     hint::black_box,
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -29,7 +29,7 @@ use umbel_core::{
     streams::{Author, TELEMETRY},
     time::Timestamp,
 };
-use umbel_testbed::{Launcher, http, single_node_config, usage};
+use umbel_testbed::{Launcher, Process, http, single_node_config, usage};
 
 use super::{
     basics::{Wave, connect_all},
@@ -66,7 +66,10 @@ pub(crate) struct IngestArgs {
     metrics: u32,
     /// Number of rounds. The result shows the medians.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
+    pub(super) rounds: u32,
+    /// Measure the cost of SQL rules instead, on four nodes with `--devices` connections each.
+    #[arg(long)]
+    rules: bool,
     /// Write the result to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -92,6 +95,10 @@ struct Round {
 
 /// Measures and prints the table.
 pub(crate) async fn run(args: IngestArgs) -> Result<()> {
+    if args.rules {
+        limits::check(4 * args.devices as usize, 4 * args.devices as usize)?;
+        return args.print(&super::rules::measure(&args).await?, args.rate.into());
+    }
     limits::check(args.devices as usize, args.devices as usize)?;
     let mut rounds = Vec::new();
     for round in 0..args.rounds {
@@ -127,25 +134,50 @@ pub(crate) async fn run(args: IngestArgs) -> Result<()> {
             middle(&|one| one.umbel[2] / (one.mosquitto + one.insert)),
         ),
     ];
-    let rate = middle(&|one| one.rate);
-    println!("CPU seconds for a million reports of {PAYLOAD_BYTES} bytes, at {rate:.0} a second");
-    for (name, value) in rows {
-        println!("{name:<10}{value:>8.2}");
-    }
-    if let Some(path) = &args.json {
-        let all = rows.into_iter().chain([("a_second", rate)]);
-        fs::write(path, all.collect::<Value>().to_string())
-            .with_context(|| path.display().to_string())?;
-    }
+    args.print(&rows, middle(&|one| one.rate))
+}
+
+/// Creates the resource at `path`, such as `rules/hot`.
+pub(super) async fn create(api: SocketAddr, path: &str, spec: &Value) -> Result<()> {
+    let (url, body) = (format!("/api/v1/{path}"), json!({"spec": spec}).to_string());
+    let headers = [("content-type", "application/json")];
+    let response = http::request_async(api, "PUT", &url, &headers, body.as_bytes()).await?;
+    ensure!(
+        response.status == 201,
+        "cannot create {path}: {}",
+        response.text()
+    );
     Ok(())
 }
 
 impl IngestArgs {
-    fn reports(&self) -> u64 {
+    fn print(&self, rows: &[(&str, f64)], rate: f64) -> Result<()> {
+        println!(
+            "CPU seconds for a million reports of {PAYLOAD_BYTES} bytes, at {rate:.0} a second"
+        );
+        for (name, value) in rows {
+            println!("{name:<10}{value:>8.2}");
+        }
+        if let Some(path) = &self.json {
+            let all = rows.iter().copied().chain([("a_second", rate)]);
+            fs::write(path, all.collect::<Value>().to_string())
+                .with_context(|| path.display().to_string())?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn start_node(&self, folder: &Path) -> Result<Process> {
+        fs::create_dir_all(folder)?;
+        let config = single_node_config(&folder.join("data")) + "[log]\nlevel = \"warn\"\n";
+        let program = programs::sibling_program("umbel", self.umbel.as_deref())?;
+        Ok(Launcher::new(&program, folder, &config)?.start()?)
+    }
+
+    pub(super) fn reports(&self) -> u64 {
         u64::from(self.devices) * u64::from(self.each)
     }
 
-    fn seconds_per_million(&self, cpu: Duration) -> f64 {
+    pub(super) fn seconds_per_million(&self, cpu: Duration) -> f64 {
         cpu.as_secs_f64() / self.reports() as f64 * 1e6
     }
 
@@ -172,27 +204,10 @@ impl IngestArgs {
     /// Measures the cost of each of [`LEVELS`] in rotating order, and the rate with history.
     async fn measure_umbel(&self, round: usize) -> Result<([f64; 3], f64)> {
         let folder = tempfile::tempdir()?;
-        let config = single_node_config(&folder.path().join("data")) + "[log]\nlevel = \"warn\"\n";
-        let program = programs::sibling_program("umbel", self.umbel.as_deref())?;
-        let node = block_in_place(|| Launcher::new(&program, folder.path(), &config)?.start())?;
+        let node = block_in_place(|| self.start_node(folder.path()))?;
         let api = node.at("http")?;
-        let spec =
-            json!({"spec": {"topics": ["umbel/devices/{device}/no-record"], "history": false}})
-                .to_string();
-        let headers = [("content-type", "application/json")];
-        let made = http::request_async(
-            api,
-            "PUT",
-            "/api/v1/streams/no-record",
-            &headers,
-            spec.as_bytes(),
-        )
-        .await?;
-        ensure!(
-            made.status == 201,
-            "the stream was not made: {}",
-            made.text()
-        );
+        let spec = json!({"topics": ["umbel/devices/{device}/no-record"], "history": false});
+        create(api, "streams/no-record", &spec).await?;
         let mut clients = self.connect(node.at("mqtt")?).await?;
         let (mut costs, mut rate) = ([0.0; 3], 0.0);
         let mut stages: Vec<_> = LEVELS.into_iter().zip(&mut costs).collect();
@@ -236,7 +251,7 @@ impl IngestArgs {
         Ok(self.seconds_per_million(spent))
     }
 
-    async fn connect(&self, address: SocketAddr) -> Result<Vec<Client>> {
+    pub(super) async fn connect(&self, address: SocketAddr) -> Result<Vec<Client>> {
         let target = Target { address, tls: None };
         let clients = connect_all(&target, Wave::Publishers, self.devices as usize).await?;
         sleep(SETTLE).await;
@@ -244,7 +259,11 @@ impl IngestArgs {
     }
 
     /// Publishes from all clients on schedule, and returns the elapsed time.
-    async fn publish(&self, clients: &mut Vec<Client>, level: &'static str) -> Result<Duration> {
+    pub(super) async fn publish(
+        &self,
+        clients: &mut Vec<Client>,
+        level: &'static str,
+    ) -> Result<Duration> {
         let pause = Duration::from_secs_f64(f64::from(self.devices) / f64::from(self.rate));
         let (payloads, each) = (std::sync::Arc::new(self.payloads()), self.each);
         let began = Instant::now();

@@ -7,6 +7,7 @@ mod basics;
 mod brokers;
 mod certificates;
 pub(crate) mod ingest;
+mod rules;
 mod running;
 mod shapes;
 mod table;

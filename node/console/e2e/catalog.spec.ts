@@ -2,8 +2,10 @@ import { KINDS } from '../src/lib/kinds';
 import { expect, expectAccessible, test } from './fixtures';
 
 test('the node accepts the example of each kind', async ({ api }) => {
-  // The CA example has no real certificate. Users and tokens have their own forms.
-  const kinds = Object.entries(KINDS).filter(([kinds]) => !['authorities', 'users', 'tokens'].includes(kinds));
+  // The CA example has no real certificate. Artifacts, users and tokens have their own forms.
+  const kinds = Object.entries(KINDS).filter(
+    ([kinds]) => !['authorities', 'artifacts', 'users', 'tokens'].includes(kinds),
+  );
   for (const [name, { example }] of kinds) await api.post(`${name}?dry_run=true`, { name: 'events', spec: example });
   expect(kinds.length).toBeGreaterThan(10);
 });

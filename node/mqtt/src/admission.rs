@@ -19,7 +19,7 @@ use crate::{
     driver::{Admission, ConnectRejection, SessionDriver},
     outgoing::Outgoing,
     packet::{ConnAck, Connect, Packet},
-    peer::Peer,
+    peer::{ListenerId, Peer, UpgradeRequest},
     reason::ReasonCode,
     session::Session,
 };
@@ -94,15 +94,7 @@ impl BrokerAdmission {
             let words = "client ids that begin with `$` are reserved for the server";
             return Err(reject_with(ReasonCode::ClientIdentifierNotValid, words).into());
         }
-        let shown = Credentials {
-            listener: &peer.listener,
-            address: peer.address.ip(),
-            certificates: peer.certificates.as_deref(),
-            username: connect.username.as_deref(),
-            password: connect.password.as_deref(),
-            client_id: &connect.client_id,
-            is_assigned,
-        };
+        let shown = credentials(&connect, &peer, is_assigned);
         let identified = self.authenticator.identify(shown).await;
         if let Err(AuthError::Denied(denied)) = &identified
             && let Some(device) = self.authenticator.rejected_device(shown, denied).await
@@ -161,6 +153,22 @@ impl BrokerAdmission {
     }
 }
 
+fn credentials<'a>(connect: &'a Connect, peer: &'a Peer, is_assigned: bool) -> Credentials<'a> {
+    Credentials {
+        listener: &peer.listener,
+        address: peer.address.ip(),
+        certificates: peer.certificates.as_deref(),
+        username: connect.username.as_deref(),
+        password: connect.password.as_deref(),
+        client_id: &connect.client_id,
+        is_assigned,
+        upgrade: peer.upgrade.as_deref(),
+        is_persistent: !connect.clean_start
+            || connect.session_expiry.is_some_and(|seconds| seconds > 0),
+        will_topic: connect.will.as_ref().map(|will| will.topic.as_str()),
+    }
+}
+
 fn reject_with(reason: ReasonCode, words: &str) -> ConnAck {
     ConnAck {
         reason_string: Some(words.to_owned()),
@@ -176,6 +184,10 @@ impl fmt::Debug for BrokerAdmission {
 
 impl Admission for BrokerAdmission {
     type Session = Session;
+
+    fn check_upgrade(&self, listener: &ListenerId, request: &UpgradeRequest) -> Result<(), String> {
+        self.authenticator.check_upgrade(listener, request)
+    }
 
     fn sheds_connection(&self) -> bool {
         self.broker.shedder().rejects(Load::Connections)
@@ -199,6 +211,8 @@ impl Admission for BrokerAdmission {
             certificates: peer.certificates.as_deref(),
             client: session.client(),
             principal: &principal,
+            address: peer.address.ip(),
+            policy: session.policy(),
         };
         match self.authenticator.reauthorize(known) {
             Reauthorization::Unchanged => true,

@@ -12,7 +12,10 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use crate::{peer::ListenerId, reason::ReasonCode};
+use crate::{
+    peer::{ListenerId, UpgradeRequest},
+    reason::ReasonCode,
+};
 
 /// The credentials that a client presents.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +25,8 @@ pub struct Credentials<'a> {
     /// Source address, from the socket or a load balancer.
     pub address: IpAddr,
     /// The client's certificate chain, leaf first. It was verified when the TLS session began,
-    /// possibly long ago, so the authenticator must check that it is still valid.
+    /// possibly long ago, so the authenticator must check that it is still valid. A listener for
+    /// registered certificates verifies only that the client has the key.
     pub certificates: Option<&'a [CertificateDer<'static>]>,
     pub username: Option<&'a str>,
     pub password: Option<&'a [u8]>,
@@ -30,6 +34,10 @@ pub struct Credentials<'a> {
     pub client_id: &'a str,
     /// The server assigned `client_id`, and the authenticator may replace it.
     pub is_assigned: bool,
+    pub upgrade: Option<&'a UpgradeRequest>,
+    /// The client requests a session that outlives its connection.
+    pub is_persistent: bool,
+    pub will_topic: Option<&'a str>,
 }
 
 /// Maps credentials to an identity. Implemented in `node/src`.
@@ -40,6 +48,15 @@ pub trait Authenticator: Send + Sync + 'static {
         &'a self,
         credentials: Credentials<'a>,
     ) -> BoxFuture<'a, Result<Identity, AuthError>>;
+
+    /// Checks a WebSocket request before the upgrade. An error causes the status 403.
+    fn check_upgrade(
+        &self,
+        _listener: &ListenerId,
+        _request: &UpgradeRequest,
+    ) -> Result<(), String> {
+        Ok(())
+    }
 
     /// The device whose `last_error` shows the rejection of this client, if the client has proved to be one.
     fn rejected_device<'a>(
@@ -91,6 +108,9 @@ pub struct ConnectedClient<'a> {
     pub client: &'a ClientId,
     /// See [`Identity::principal`].
     pub principal: &'a str,
+    pub address: IpAddr,
+    /// The policy that has applied so far.
+    pub policy: &'a Compiled,
 }
 
 /// The result of reauthorizing an open connection.

@@ -13,7 +13,7 @@ use crate::{
     close::Close,
     outgoing::Outgoing,
     packet::{ConnAck, Connect, Packet},
-    peer::Peer,
+    peer::{ListenerId, Peer, UpgradeRequest},
 };
 
 /// The protocol state of one connection, owned by the connection's task.
@@ -84,6 +84,15 @@ impl From<ConnAck> for ConnectRejection {
 /// Accepts or rejects clients.
 pub trait Admission: Send + Sync + 'static {
     type Session: SessionDriver;
+
+    /// Checks a WebSocket request before the upgrade. An error causes the status 403.
+    fn check_upgrade(
+        &self,
+        _listener: &ListenerId,
+        _request: &UpgradeRequest,
+    ) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Whether to close a new socket before its handshakes use memory. Called once per socket.
     fn sheds_connection(&self) -> bool {

@@ -68,4 +68,16 @@ pub struct Peer {
     pub transport: Transport,
     /// The client's certificate chain, leaf first.
     pub certificates: Option<Arc<[CertificateDer<'static>]>>,
+    /// Present until a WebSocket client is authenticated.
+    pub upgrade: Option<Arc<UpgradeRequest>>,
+}
+
+/// The HTTP request that opened a WebSocket.
+pub struct UpgradeRequest(pub tokio_tungstenite::tungstenite::http::request::Parts);
+
+impl fmt::Debug for UpgradeRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The query and the headers hold credentials.
+        f.write_str("UpgradeRequest")
+    }
 }

@@ -40,7 +40,7 @@ pub fn check_credentials(
                 })
         },
         Kind::Site
-        | Kind::Sink
+        | Kind::Sink | Kind::Rule | Kind::Artifact | Kind::Authorizer
         | Kind::AlertRule
         | Kind::Channel
         | Kind::Silence

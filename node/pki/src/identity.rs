@@ -68,7 +68,7 @@ pub fn public_key(certificate: &CertificateDer<'_>) -> Vec<u8> {
     )
 }
 
-pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
+pub fn sha256_hex(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
     hex::encode(digest)
 }

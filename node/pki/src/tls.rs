@@ -103,13 +103,34 @@ pub fn client_verifier(
     authorities: Arc<RootCertStore>,
     is_optional: bool,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+    verifier(authorities, is_optional, false)
+}
+
+/// Creates a verifier that checks only that the client has the key of its certificate. The authenticator must decide whether to
+/// trust the certificate.
+pub fn any_issuer_verifier(
+    authorities: Arc<RootCertStore>,
+    is_optional: bool,
+) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+    verifier(authorities, is_optional, true)
+}
+
+fn verifier(
+    authorities: Arc<RootCertStore>,
+    is_optional: bool,
+    accepts_any_issuer: bool,
+) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), provider());
     let builder = if is_optional {
         builder.allow_unauthenticated()
     } else {
         builder
     };
-    Ok(Arc::new(TolerantVerifier(builder.build()?, authorities)))
+    Ok(Arc::new(TolerantVerifier {
+        inner: builder.build()?,
+        authorities,
+        accepts_any_issuer,
+    }))
 }
 
 /// Verifies a client chain (leaf first) as a handshake would, but without proof of possession.
@@ -130,19 +151,28 @@ pub fn verify_client(
 /// Verifier that also accepts X.509 version 1 certificates, and certificates that become valid
 /// within [`CLOCK_SKEW`] because their issuer's clock is ahead.
 #[derive(Debug)]
-struct TolerantVerifier(Arc<dyn ClientCertVerifier>, Arc<RootCertStore>);
+struct TolerantVerifier {
+    inner: Arc<dyn ClientCertVerifier>,
+    authorities: Arc<RootCertStore>,
+    accepts_any_issuer: bool,
+}
 
 impl ClientCertVerifier for TolerantVerifier {
     fn offer_client_auth(&self) -> bool {
-        self.0.offer_client_auth()
+        self.inner.offer_client_auth()
     }
 
     fn client_auth_mandatory(&self) -> bool {
-        self.0.client_auth_mandatory()
+        self.inner.client_auth_mandatory()
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
+        // Some clients withhold a certificate whose issuer is not in a nonempty list.
+        if self.accepts_any_issuer {
+            &[]
+        } else {
+            self.inner.root_hint_subjects()
+        }
     }
 
     fn verify_client_cert(
@@ -151,13 +181,18 @@ impl ClientCertVerifier for TolerantVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verify = |now| self.0.verify_client_cert(leaf, intermediates, now);
+        if self.accepts_any_issuer {
+            return Ok(ClientCertVerified::assertion());
+        }
+        let verify = |now| self.inner.verify_client_cert(leaf, intermediates, now);
         match verify(now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
             )) => verify(later(now, CLOCK_SKEW)),
             Err(error) => {
-                Version1::parse(leaf).ok_or(error)?.verify(&self.1, now)?;
+                Version1::parse(leaf)
+                    .ok_or(error)?
+                    .verify(&self.authorities, now)?;
                 Ok(ClientCertVerified::assertion())
             },
             done @ Ok(_) => done,
@@ -170,7 +205,9 @@ impl ClientCertVerifier for TolerantVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let verified = self.0.verify_tls12_signature(message, certificate, signed);
+        let verified = self
+            .inner
+            .verify_tls12_signature(message, certificate, signed);
         verified.or_else(|error| {
             Version1::parse(certificate)
                 .ok_or(error)?
@@ -184,7 +221,9 @@ impl ClientCertVerifier for TolerantVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let verified = self.0.verify_tls13_signature(message, certificate, signed);
+        let verified = self
+            .inner
+            .verify_tls13_signature(message, certificate, signed);
         verified.or_else(|error| {
             Version1::parse(certificate)
                 .ok_or(error)?
@@ -193,7 +232,7 @@ impl ClientCertVerifier for TolerantVerifier {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let known = self.0.supported_verify_schemes();
+        let known = self.inner.supported_verify_schemes();
         SIGNATURES
             .into_iter()
             .filter(|scheme| known.contains(scheme))

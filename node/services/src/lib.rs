@@ -7,7 +7,9 @@
 
 pub mod access;
 pub mod alerts;
+pub mod artifacts;
 pub mod audit;
+pub mod authorizers;
 pub mod backup;
 pub mod cameras;
 pub mod catalog;
@@ -22,10 +24,12 @@ pub mod feed;
 pub mod health;
 pub mod history;
 pub mod identity;
+pub mod import;
 pub mod json;
 pub mod metrics;
 pub mod provisioning;
 pub mod rollouts;
+pub mod rules;
 pub mod sinks;
 pub mod sites;
 pub mod streams;
@@ -118,8 +122,12 @@ impl Services {
             &store,
             passwords,
             &signers,
-            &clock,
+            &cluster,
         ));
+        cluster.0.broker.set_extensions(
+            Arc::clone(&cluster.0.rules) as _,
+            Arc::clone(&cluster.0.artifacts) as _,
+        );
         let certificates =
             CertificateService::new(settings.certificates, &fleet, &cluster, store, revocations);
         let issuer = CertificateIssuer::new(settings.issuer, &signers, &fleet, &identity);

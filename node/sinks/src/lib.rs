@@ -24,6 +24,7 @@ pub mod metrics;
 mod postgres;
 mod queue;
 mod record;
+mod rule_result;
 mod sinks;
 mod spool;
 mod stats;

@@ -342,6 +342,40 @@ impl Sinks {
     }
 }
 
+impl Sinks {
+    /// Queues the result of a rule for one sink. Fails if the sink would skip it.
+    pub fn push_result(
+        &self,
+        sink: &Name,
+        rule: &Name,
+        message: &Message,
+    ) -> Result<SpoolFuture, String> {
+        let all = self.all.read();
+        let running = all
+            .get(sink)
+            .ok_or("the sink is not running on this node")?;
+        if let Target::Mqtt(bridge) = &running.sink.target
+            && umbel_core::sinks::Mapping::apply(&bridge.outbound, &message.topic).is_none()
+        {
+            return Err(format!(
+                "no `out` mapping of the bridge matches the topic `{}`",
+                message.topic
+            ));
+        }
+        let receipt = if matches!(running.sink.target, Target::Postgres(_)) {
+            let report = crate::rule_result::to_report(rule, message)?;
+            running
+                .queue
+                .push(|out| put_report(out, self.id(), &message.topic, &report, None))
+        } else {
+            running
+                .queue
+                .push(|out| put_message(out, self.id(), message))
+        };
+        Ok(spooled(vec![receipt]).expect("there is one receipt"))
+    }
+}
+
 impl SinkPort for Sinks {
     fn offer(&self, offer: StreamOutput<'_>) -> Option<SpoolFuture> {
         let mut receipts = Vec::new();

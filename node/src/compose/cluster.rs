@@ -184,11 +184,19 @@ impl Cluster {
     /// Creates the operator service and serves it to peers.
     pub(super) fn operations(
         &self,
+        config: &Config,
         disk: &Disk,
         engine: &Engine,
         (clock, access): (&Arc<dyn Clock>, &Arc<AccessControl>),
     ) -> ClusterService {
         let operations = ClusterService(Arc::new(LocalNode {
+            rules: umbel_services::rules::RuleEngine::new(&engine.broker, &engine.sinks.sinks),
+            artifacts: umbel_services::artifacts::ArtifactStore::new(
+                &config.node.data_dir,
+                &self.catalog,
+                &engine.broker,
+                clock,
+            ),
             shards: Arc::clone(&disk.shards),
             broker: Arc::clone(&engine.broker),
             fleet: engine.router.local().clone(),

@@ -2,12 +2,15 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use tokio::{net::TcpListener, sync::watch};
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, watch},
+};
 use umbel_http::{
     Control, Router,
     auth::Guard,
     aws_router, camera_port, f2_certificates, monitoring_router, router,
-    server::{ListenerRole, ReloadableTls, Server},
+    server::{ListenerRole, ReloadableTls, Server, SharedConnection},
 };
 use umbel_mqtt::{
     admission::BrokerAdmission,
@@ -37,6 +40,9 @@ const HTTP_GRACE: Duration = Duration::from_secs(5);
 
 /// Far more than scrapers and load balancers need, and few enough to fit the spare file descriptors.
 const MONITORING_CONNECTIONS_MAX: usize = 64;
+
+/// HTTPS connections of a shared port that wait for the HTTP server.
+const SHARED_BACKLOG: usize = 64;
 
 /// Every open listener.
 pub(super) struct NodeListeners {
@@ -68,28 +74,26 @@ impl NodeListeners {
             .services
             .identity
             .set_jit_provisioner(Arc::new(counter.clone()));
-        let limits = umbel_http::Limits::default();
-        let wanted = ConnectionLimits {
-            mqtt: config.mqtt.max_connections,
-            http: limits.connections_max,
-        };
-        let servers = 2 + u64::from(config.api.is_some()) + u64::from(config.cameras.is_some());
-        let connections = open_files::raise_limit(wanted, servers);
-        let limits = umbel_http::Limits {
-            connections_max: connections.http,
-            quotas: config.quotas.http,
-            shedder: backends.services.broker.shedder().clone(),
-            faces_prefix: config.events.path_prefix.clone(),
-            ..limits
-        };
+        let (limits, mqtt_connections) = connection_limits(config, &backends.services);
+        backends
+            .services
+            .identity
+            .set_gatekeeper(&backends.gatekeeper);
         let api = start_api(config, &backends, &limits).await?;
         let monitoring = start_monitoring(config, &backends, &limits).await?;
         let secure = start_secure_api(config, &backends, &mut tls, &limits).await?;
-        let aws = start_aws(config, &backends, &mut tls, &limits).await?;
+        let (https, shared) = mpsc::channel(SHARED_BACKLOG);
+        let aws = start_aws(config, &backends, &mut tls, &limits, shared).await?;
         let f2 = start_f2_certificates(config, &backends, &limits).await?;
         backends.services.broker.set_provisioning(Arc::new(counter));
 
-        let mqtt = start_mqtt(config, &backends.services, &mut tls, connections.mqtt)?;
+        let mqtt = start_mqtt(
+            config,
+            &backends.services,
+            &mut tls,
+            mqtt_connections,
+            &https,
+        )?;
         let listeners = mqtt.addresses().iter();
         let mut endpoints = Endpoints {
             listeners: listeners
@@ -98,7 +102,7 @@ impl NodeListeners {
             http: api.as_ref().map(Server::local_addr),
             monitoring: monitoring.as_ref().map(Server::local_addr),
             api: secure.as_ref().map(Server::local_addr),
-            aws: aws.as_ref().map(Server::local_addr),
+            aws: aws.own_port.as_ref().map(Server::local_addr),
             f2_certificates: f2.as_ref().map(Server::local_addr),
             ..Endpoints::default()
         };
@@ -111,10 +115,18 @@ impl NodeListeners {
         endpoints.camera = camera.as_ref().map(Server::local_addr);
         Ok(Self {
             mqtt,
-            http: [api, secure, aws, camera, f2, monitoring]
-                .into_iter()
-                .flatten()
-                .collect(),
+            http: [
+                api,
+                secure,
+                aws.own_port,
+                aws.shared_port,
+                camera,
+                f2,
+                monitoring,
+            ]
+            .into_iter()
+            .flatten()
+            .collect(),
             endpoints,
             tls,
             _provisioning: office,
@@ -145,6 +157,32 @@ impl NodeListeners {
             server.shutdown(HTTP_GRACE).await;
         }
     }
+}
+
+/// Returns the limits of HTTP, and the number of MQTT connections, that fit the limit on open files.
+fn connection_limits(config: &Config, services: &Services) -> (umbel_http::Limits, usize) {
+    let limits = umbel_http::Limits::default();
+    let wanted = ConnectionLimits {
+        mqtt: config.mqtt.max_connections,
+        http: limits.connections_max,
+    };
+    let has_shared_port = config
+        .listeners
+        .iter()
+        .any(|listener| listener.kind == ListenerKind::Alpn);
+    let servers = 2
+        + u64::from(config.api.is_some())
+        + u64::from(config.cameras.is_some())
+        + u64::from(has_shared_port);
+    let connections = open_files::raise_limit(wanted, servers);
+    let limits = umbel_http::Limits {
+        connections_max: connections.http,
+        quotas: config.quotas.http,
+        shedder: services.broker.shedder().clone(),
+        faces_prefix: config.events.path_prefix.clone(),
+        ..limits
+    };
+    (limits, connections.mqtt)
 }
 
 /// Returns the limits of the plain HTTP API, which accepts only local host names unless it is open
@@ -220,25 +258,42 @@ async fn start_secure_api(
     Ok(Some(server))
 }
 
+/// The servers of the AWS API. They share one router, and thus their rate limits.
+#[derive(Default)]
+struct AwsServers {
+    own_port: Option<Server>,
+    shared_port: Option<Server>,
+}
+
 async fn start_aws(
     config: &Config,
     backends: &Backends,
     listeners: &mut TlsListeners,
     limits: &umbel_http::Limits,
-) -> Result<Option<Server>, StartError> {
-    let (Some(aws), Some(_)) = (&config.aws, &config.tls) else {
-        return Ok(None);
-    };
-
+    shared: mpsc::Receiver<SharedConnection>,
+) -> Result<AwsServers, StartError> {
+    let shared_port = config
+        .listeners
+        .iter()
+        .find(|listener| listener.kind == ListenerKind::Alpn);
+    let mut servers = AwsServers::default();
+    if config.tls.is_none() || config.aws.is_none() && shared_port.is_none() {
+        return Ok(servers);
+    }
     let control = Control {
         gatekeeper: Arc::clone(&backends.gatekeeper),
-        requests_per_minute: aws.requests_per_minute,
+        requests_per_minute: config.aws_requests_per_minute,
         stop: backends.stopping.clone(),
     };
     let router = aws_router(Arc::clone(&backends.services), Some(control), limits);
-    let tls = listeners.aws()?;
-    let server = serve(aws.bind, router, ListenerRole::Aws, Some(tls), limits).await?;
-    Ok(Some(server))
+    servers.shared_port = shared_port
+        .map(|listener| Server::start_shared(shared, listener.bind, router.clone(), limits));
+    if let Some(aws) = &config.aws {
+        let tls = listeners.aws(backends.services.identity.accepts_registered())?;
+        servers.own_port =
+            Some(serve(aws.bind, router, ListenerRole::Aws, Some(tls), limits).await?);
+    }
+    Ok(servers)
 }
 
 async fn start_f2_certificates(
@@ -273,6 +328,7 @@ fn start_mqtt(
     services: &Services,
     tls: &mut TlsListeners,
     connections_max: usize,
+    https: &mpsc::Sender<SharedConnection>,
 ) -> Result<Listeners<BrokerAdmission>, StartError> {
     let limits = mqtt_limits(&config.mqtt, connections_max);
     let admission = BrokerAdmission::new(
@@ -289,7 +345,7 @@ fn start_mqtt(
     let is_gateway = config.cluster.roles.contains(&NodeRole::Gateway);
     let wanted = config.listeners.iter().filter(|_| is_gateway);
     let wanted = wanted
-        .map(|listener| listener_config(listener, tls))
+        .map(|listener| listener_config(listener, tls, https))
         .collect::<Result<_, _>>()?;
     Ok(listener::start(wanted, &edge)?)
 }
@@ -337,6 +393,7 @@ pub(super) async fn serve(
 fn listener_config(
     listener: &config::Listener,
     listeners: &mut TlsListeners,
+    https: &mpsc::Sender<SharedConnection>,
 ) -> Result<ListenerConfig, StartError> {
     let mut offer = |inside| listeners.mqtt(listener.identity, inside);
     let is_open = matches!(
@@ -348,6 +405,24 @@ fn listener_config(
         ListenerKind::Tcp => TransportConfig::Tcp,
         ListenerKind::Ws => TransportConfig::Ws(origins()),
         ListenerKind::Tls => TransportConfig::Tls(offer(ApplicationProtocol::Mqtt)?),
+        ListenerKind::Alpn => {
+            let with_certificate = offer(ApplicationProtocol::SharedWithCertificate)?;
+            let without = listeners.mqtt(
+                config::Identity::Authorizer,
+                ApplicationProtocol::SharedWithoutCertificate,
+            )?;
+            // A browser sends no credentials of its own here, so a foreign page gains nothing.
+            let origins = if listener.origins.is_empty() {
+                Origins::new(vec!["*".to_owned()])
+            } else {
+                origins()
+            };
+            TransportConfig::Shared(
+                without.shared_with(with_certificate),
+                origins,
+                https.clone(),
+            )
+        },
         ListenerKind::Wss => {
             TransportConfig::Wss(offer(ApplicationProtocol::WebSocket)?, origins())
         },

@@ -111,7 +111,7 @@ impl Node {
         let readiness = cluster.readiness(disk.shards.shards());
         let health = Health::new(&disk, readiness, &engine.broker, metrics, config.http);
 
-        let operations = cluster.operations(&disk, &engine, (&clock, &access));
+        let operations = cluster.operations(config, &disk, &engine, (&clock, &access));
         start_statistics(config, &health, &operations);
         let dependencies = Dependencies {
             cluster: operations,
@@ -133,7 +133,7 @@ impl Node {
             gatekeeper: Arc::clone(&users) as Arc<dyn Gatekeeper>,
             stopping: health.stopping(),
         };
-        let telegram = telegram::start(Arc::clone(&services));
+        let early = start_message_tasks(&services, &cluster);
         let mut edges = match NodeListeners::start(config, backends).await {
             Ok(edges) => edges,
             Err(error) => {
@@ -146,7 +146,7 @@ impl Node {
         edges.add_cluster_endpoints(cluster.addresses());
         let mut tasks = start_tasks(&services, &access, &cluster, &engine, &edges, system);
         let signers = &services.issuer.signers;
-        tasks.push(telegram);
+        tasks.extend(early);
         let bootstrap =
             users::bootstrap(&user_settings, &users, signers, cluster.is_standalone()).await;
         tasks.push(Arc::clone(&services.sites).start());
@@ -258,8 +258,23 @@ fn start_tasks(
     tasks.extend(rollouts::start(&cluster.catalog, &engine.router, clock));
     tasks.extend(services.cluster.start_handover_tasks());
     tasks.extend(services.cluster.start_history_archive());
+    tasks.push(umbel_services::artifacts::start(&services.cluster));
     tasks.push(services.alerts.start(endpoints.api, endpoints.http));
     tasks
+}
+
+/// Starts the tasks that must run before the first client connects.
+fn start_message_tasks(services: &Arc<Services>, cluster: &Cluster) -> [TaskHandle; 3] {
+    [
+        telegram::start(Arc::clone(services)),
+        umbel_services::authorizers::start(services),
+        umbel_services::rules::follow(
+            services,
+            cluster
+                .freshness
+                .cache(umbel_cluster::meta::Source::Catalog),
+        ),
+    ]
 }
 
 /// Starts the tasks that read this node's metrics periodically.

@@ -43,7 +43,11 @@ pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
 fn issuer(config: &Config) -> IssuerSettings {
     let listeners = || config.listeners.iter();
     let for_devices = listeners().find(|listener| {
-        listener.kind == ListenerKind::Tls && listener.identity == Identity::Certificate
+        listener.kind == ListenerKind::Tls
+            && matches!(
+                listener.identity,
+                Identity::Certificate | Identity::RegisteredCertificate
+            )
     });
     IssuerSettings {
         admission: admission(config),
@@ -62,11 +66,20 @@ pub(super) fn identity(config: &Config) -> IdentitySettings {
             Identity::Certificate => AuthMethod::Certificate,
             Identity::SharedCertificate => AuthMethod::SharedCertificate,
             Identity::ClientId => AuthMethod::ClientId,
+            Identity::RegisteredCertificate => AuthMethod::RegisteredCertificate,
+            Identity::Authorizer => AuthMethod::Authorizer,
             Identity::Password => AuthMethod::Password,
             Identity::Anonymous => AuthMethod::Anonymous,
         };
         let shared = listener.certificates.clone();
-        (listener.name.clone(), ListenerAuth { identity, shared })
+        (
+            listener.name.clone(),
+            ListenerAuth {
+                identity,
+                shared,
+                authorizer: listener.authorizer.clone(),
+            },
+        )
     });
     IdentitySettings {
         listeners: listeners.collect(),

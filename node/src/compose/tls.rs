@@ -92,7 +92,10 @@ enum TlsListener {
         identity: Identity,
         inside: ApplicationProtocol,
     },
-    Aws(ReloadableTls),
+    Aws {
+        switch: ReloadableTls,
+        accepts_registered: bool,
+    },
     Api(ReloadableTls),
     Camera {
         switch: ReloadableTls,
@@ -150,9 +153,12 @@ impl TlsListeners {
     }
 
     /// Builds the AWS data plane's TLS configuration and registers it for reloads.
-    pub(super) fn aws(&mut self) -> Result<ReloadableTls, StartError> {
-        let switch = ReloadableTls::new(self.offer.lock().aws()?);
-        self.listeners.push(TlsListener::Aws(switch.clone()));
+    pub(super) fn aws(&mut self, accepts_registered: bool) -> Result<ReloadableTls, StartError> {
+        let switch = ReloadableTls::new(self.offer.lock().aws(accepts_registered)?);
+        self.listeners.push(TlsListener::Aws {
+            switch: switch.clone(),
+            accepts_registered,
+        });
         Ok(switch)
     }
 
@@ -220,7 +226,9 @@ impl TlsListeners {
             TlsListener::Mqtt {
                 identity, inside, ..
             } => offer.mqtt(*identity, *inside),
-            TlsListener::Aws(_) => offer.aws(),
+            TlsListener::Aws {
+                accepts_registered, ..
+            } => offer.aws(*accepts_registered),
             TlsListener::Api(_) => offer.api(),
             TlsListener::Camera { is_tls12_only, .. } => offer.camera(*is_tls12_only),
         };
@@ -229,7 +237,7 @@ impl TlsListeners {
         for (listener, config) in self.listeners.iter().zip(fresh) {
             match listener {
                 TlsListener::Mqtt { handle, .. } => handle.replace(config),
-                TlsListener::Aws(switch)
+                TlsListener::Aws { switch, .. }
                 | TlsListener::Api(switch)
                 | TlsListener::Camera { switch, .. } => switch.replace(config),
             }
@@ -252,9 +260,14 @@ impl TlsInputs {
         replaced.map_err(|error| StartError::Tls(error.to_string()))
     }
 
-    fn aws(&self) -> Result<Arc<ServerTls>, StartError> {
+    fn aws(&self, accepts_registered: bool) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.load_chain_and_key()?;
-        let offered = server::tls(chain, key, self.device_roots()?);
+        let build = if accepts_registered {
+            server::any_issuer_tls
+        } else {
+            server::tls
+        };
+        let offered = build(chain, key, self.device_roots()?);
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 
@@ -294,9 +307,13 @@ impl TlsInputs {
             Identity::SharedCertificate => {
                 ClientCertificates::Required(Arc::new(self.device_roots()?))
             },
-            Identity::ClientId | Identity::Password | Identity::Anonymous => {
-                ClientCertificates::None
+            Identity::RegisteredCertificate => {
+                ClientCertificates::AnyIssuer(Arc::new(self.device_roots()?))
             },
+            Identity::Authorizer
+            | Identity::ClientId
+            | Identity::Password
+            | Identity::Anonymous => ClientCertificates::None,
         };
         server_config(chain, key, clients, inside).map_err(|error| {
             let cause = std::error::Error::source(&error);

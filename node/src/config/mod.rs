@@ -10,6 +10,7 @@ mod cluster;
 mod events;
 mod f2_certificates;
 mod history;
+mod listener;
 mod load;
 mod memory;
 mod monitoring;

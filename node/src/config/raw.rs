@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use super::listener::Listener;
+pub use super::listener::{Identity, ListenerKind};
 use super::{
     schema::{self, choices, entry, section},
     units::{Bind, Size, Span, StringOrList},
@@ -400,87 +402,6 @@ section!(
         format: LogFormat = LogFormat::Auto,
     }
 );
-
-choices! {
-    /// Transport of the listener.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(rename_all = "kebab-case")]
-    pub enum ListenerKind {
-        /// MQTT over plain TCP.
-        Tcp,
-        /// MQTT over TLS.
-        Tls,
-        /// MQTT over WebSocket.
-        Ws,
-        /// MQTT over WebSocket with TLS.
-        Wss,
-    }
-}
-
-choices! {
-    /// Authentication method of the listener.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-    #[serde(rename_all = "kebab-case")]
-    pub enum Identity {
-        /// The common name of the client certificate is the device ID. The client ID must match it.
-        Certificate,
-        /// Many devices share one certificate. The client ID is the device ID.
-        SharedCertificate,
-        /// The client ID is the device ID, without authentication. Only clients on the node's machine can connect.
-        ClientId,
-        /// Apps authenticate with a user name and password, from `[[user]]` or from the catalog.
-        Password,
-        /// No authentication. Every client has all MQTT permissions. Only clients on the node's machine can connect.
-        Anonymous,
-    }
-}
-
-entry! {
-    /// An MQTT listener.
-    #[derive(Clone, Debug, Serialize, Deserialize)]
-    #[serde(deny_unknown_fields)]
-    pub(super) struct Listener {
-        /// Name of the listener in logs and metrics.
-        pub(super) name: String,
-        /// Transport of the listener.
-        pub(super) kind: ListenerKind,
-        /// Listen address.
-        pub(super) bind: SocketAddr,
-        /// Authentication method of the listener.
-        pub(super) identity: Identity,
-        /// Common names of the shared certificates (identity `shared-certificate`). Any other certificate from the CA belongs to
-        /// one device and cannot act for other devices.
-        #[serde(default)]
-        pub(super) certificates: Vec<String>,
-        /// Expect a PROXY protocol header (version 1 or 2) from a load balancer.
-        #[serde(default)]
-        pub(super) proxy_protocol: bool,
-        /// Maximum payload of a sent TLS record, 512B to 16KiB. For devices that have a receive buffer below 16 KiB and do not
-        /// negotiate a smaller record size.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        pub(super) tls_record_max: Option<Size>,
-        /// Allowed browser origins (WebSocket only). Empty allows only the same origin, `localhost` allows pages from this
-        /// machine, and `*` allows all.
-        #[serde(default)]
-        pub(super) origins: Vec<String>,
-    }
-}
-
-impl Listener {
-    /// The listener of a node that has no configuration file.
-    pub(super) fn loopback_default() -> Self {
-        Self {
-            name: "mqtt".to_owned(),
-            kind: ListenerKind::Tcp,
-            bind: SocketAddr::from(([127, 0, 0, 1], 1883)),
-            identity: Identity::Anonymous,
-            certificates: Vec::new(),
-            proxy_protocol: false,
-            tls_record_max: None,
-            origins: Vec::new(),
-        }
-    }
-}
 
 entry! {
     /// An app that connects with a password.

@@ -72,10 +72,8 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         oidc: oidc::resolve(raw)?,
         cameras: super::cameras::resolve(raw)?.map(Box::new),
         provisioning: provisioning::resolve(&raw.provisioning)?,
-        aws: raw.aws.bind.0.map(|bind| Aws {
-            bind,
-            requests_per_minute: raw.api.requests_per_minute,
-        }),
+        aws_requests_per_minute: raw.api.requests_per_minute,
+        aws: raw.aws.bind.0.map(|bind| Aws { bind }),
         f2_certificates: super::f2_certificates::resolve(&raw.f2_certificates)?,
         users: users(&raw.user)?,
         own: Vec::new(),
@@ -269,7 +267,13 @@ fn listeners(raw: &[raw::Listener]) -> Result<Vec<Listener>, ConfigError> {
 fn listener(raw: &raw::Listener) -> Result<Listener, ConfigError> {
     let refused = |why: &str| Err(invalid_value(format!("listener `{}`", raw.name), why));
     let is_shared = raw.identity == Identity::SharedCertificate;
-    if (is_shared || raw.identity == Identity::Certificate) && !is_secure(raw.kind) {
+    if (is_shared
+        || matches!(
+            raw.identity,
+            Identity::Certificate | Identity::RegisteredCertificate
+        ))
+        && !is_secure(raw.kind)
+    {
         return refused("identity by certificate needs kind = \"tls\" or \"wss\"");
     }
     if is_shared == raw.certificates.is_empty() {
@@ -282,7 +286,20 @@ fn listener(raw: &raw::Listener) -> Result<Listener, ConfigError> {
     if is_unproven && !raw.bind.ip().is_loopback() {
         return refused("anonymous clients may connect from loopback only");
     }
+    if raw.kind == ListenerKind::Alpn && raw.identity != Identity::RegisteredCertificate {
+        return refused("kind = \"alpn\" needs identity = \"registered-certificate\"");
+    }
+    if raw.authorizer.is_some()
+        && raw.kind != ListenerKind::Alpn
+        && raw.identity != Identity::Authorizer
+    {
+        return refused("`authorizer` needs identity = \"authorizer\" or kind = \"alpn\"");
+    }
+    let Ok(authorizer) = raw.authorizer.as_deref().map(str::parse).transpose() else {
+        return refused("`authorizer` must be the name of an authorizer in the catalog");
+    };
     Ok(Listener {
+        authorizer,
         name: raw.name.clone(),
         kind: raw.kind,
         bind: raw.bind,
@@ -295,7 +312,10 @@ fn listener(raw: &raw::Listener) -> Result<Listener, ConfigError> {
 }
 
 const fn is_secure(kind: ListenerKind) -> bool {
-    matches!(kind, ListenerKind::Tls | ListenerKind::Wss)
+    matches!(
+        kind,
+        ListenerKind::Tls | ListenerKind::Wss | ListenerKind::Alpn
+    )
 }
 
 fn tls_record_max(listener: &raw::Listener) -> Result<Option<usize>, ConfigError> {

@@ -53,6 +53,8 @@ pub struct Config {
     pub provisioning: HookSettings,
     /// The data and control planes of AWS.
     pub aws: Option<Aws>,
+    /// Rate limit of the AWS API per caller.
+    pub aws_requests_per_minute: u32,
     /// The certificate service of F2 controllers.
     pub f2_certificates: Option<super::F2CertificatesConfig>,
     /// Policies by role.
@@ -158,8 +160,6 @@ pub struct Api {
 #[derive(Clone, Debug)]
 pub struct Aws {
     pub bind: SocketAddr,
-    /// As in `[api]`.
-    pub requests_per_minute: u32,
 }
 
 /// Policies loaded from files. Without a file, the catalog's policy or the built-in one applies.
@@ -185,6 +185,7 @@ pub struct Listener {
     pub bind: SocketAddr,
     pub identity: Identity,
     pub certificates: Vec<String>,
+    pub authorizer: Option<umbel_core::ids::Name>,
     pub proxy_protocol: bool,
     pub tls_record_max: Option<usize>,
     pub origins: Vec<String>,

@@ -2,6 +2,7 @@
 
 mod configuration;
 mod executions;
+mod firmware;
 mod library;
 mod provisioning;
 mod queue;

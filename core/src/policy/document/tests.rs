@@ -61,14 +61,6 @@ const STATEMENTS: &[(&str, &str)] = &[
         "NotResource is not supported",
     ),
     (
-        r#"{"Effect":"Allow","Action":"*","Resource":"*","Condition":{}}"#,
-        "the only supported condition",
-    ),
-    (
-        r#"{"Effect":"Deny","Action":"*","Resource":"*","Condition":{"Bool":{"iot:Connection.Thing.IsAttached":"false"}}}"#,
-        "the only supported condition",
-    ),
-    (
         r#"{"Effect":"Allow","Action":[1],"Resource":"*"}"#,
         "Action 1: must be a string",
     ),
@@ -142,7 +134,7 @@ const INEFFECTIVE_DENIES: &[(&str, &str, &str)] = &[
     ),
     (
         r#""iot:Publish""#,
-        r#""topic/${iot:Connection.Thing.Attributes[a]}""#,
+        r#""topic/${iot:Connection.Thing.Attribute[a]}""#,
         "never has a value",
     ),
     (
@@ -205,6 +197,7 @@ fn an_allow_may_contain_aws_only_entries() {
         (r#""greengrass:Discover""#, r#""arn:aws:iot:r:1:thing/x""#),
         (r#"["greengrass:*","iot:*"]"#, r#""*""#),
         (r#""iotjobsdata:UpdateJobExecution""#, r#""thing/x""#),
+        (r#""iot:DescribeJobExecution""#, r#""topic/$aws/things/x""#),
         (
             r#""iot:Publish""#,
             r#""arn:aws:iot:[AWS_REGION]:[AWS_ACCOUNT_ID]:topic/a""#,

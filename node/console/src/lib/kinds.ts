@@ -42,6 +42,28 @@ export const KINDS: Record<string, Kind> = {
     },
     command: 'umbel ctl profile apply hive-cam',
   },
+  rules: {
+    label: 'Rules',
+    singular: 'rule',
+    about: 'A rule filters and reshapes messages with SQL, and republishes them or sends them to a sink.',
+    columns: ['sql', 'disabled'],
+    example: { sql: 'SELECT * FROM "plant/+" WHERE temp > 30', actions: [{ type: 'republish', topic: 'alarms' }] },
+  },
+  artifacts: {
+    label: 'Firmware',
+    singular: 'artifact',
+    about: 'An artifact is a firmware file that a rollout installs on devices.',
+    columns: ['version', 'size'],
+    example: {},
+    command: 'umbel ctl artifact upload door-2.1 door.bin --version 2.1',
+  },
+  authorizers: {
+    label: 'Authorizers',
+    singular: 'authorizer',
+    about: 'An authorizer is an external service that authenticates MQTT clients.',
+    columns: ['type', 'url', 'clients'],
+    example: { type: 'http', url: 'https://auth.example.com/mqtt' },
+  },
   sinks: {
     label: 'Sinks',
     singular: 'sink',

@@ -15,6 +15,7 @@ use umbel_core::{json::Json, text};
 
 use super::{
     alerts::{AlertArgs, ChannelCommand},
+    artifacts::ArtifactCommand,
     audit::AuditFilter,
     catalog::{ResourceCommand, Verb},
     certificates::CertificateCommand,
@@ -34,6 +35,7 @@ use super::{
     profiles::ProfileCommand,
     provisioning::ProvisioningCommand,
     rollouts::{CommandArgs, RolloutCommand},
+    rules::RuleCommand,
     shadows::ShadowCommand,
     sinks::SinkCommand,
     sites::SiteArgs,
@@ -147,6 +149,15 @@ pub enum Command {
     /// Manage sinks, which forward data to other systems.
     #[command(subcommand)]
     Sink(SinkCommand),
+    /// Manage rules, which route messages with SQL.
+    #[command(subcommand)]
+    Rule(RuleCommand),
+    /// Manage artifacts, which are firmware files.
+    #[command(subcommand)]
+    Artifact(ArtifactCommand),
+    /// Manage authorizers, which are external services that authenticate clients.
+    #[command(subcommand)]
+    Authorizer(Verb),
     /// List, download and delete device events.
     #[command(alias = "events")]
     Event(EventArgs),

@@ -1,5 +1,7 @@
 //! HTTP client for the API.
 
+mod raw;
+
 use std::{net::IpAddr, path::Path, time::Duration};
 
 use http_body_util::{BodyExt, Full, Limited};
@@ -23,6 +25,7 @@ use umbel_core::{
     users::secret::{self, Purpose},
 };
 
+use self::raw::root_cause;
 use super::{
     connection::{Connection, Credentials, SavedContext, Target},
     failure::CommandError,
@@ -45,7 +48,7 @@ pub struct Reply {
     pub(super) session: Option<String>,
     /// Value of the `Retry-After` header.
     pub(super) retry_after: Option<Duration>,
-    text: Bytes,
+    pub(super) text: Bytes,
 }
 
 /// A client of one server.
@@ -487,15 +490,6 @@ fn escape(text: &str, out: &mut String) {
             out.extend(DIGITS.get(usize::from(byte & 15)));
         }
     }
-}
-
-/// Returns the innermost error, which users can act on: "connection refused", not "client error".
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost.to_string()
 }
 
 #[cfg(test)]

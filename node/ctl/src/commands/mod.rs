@@ -15,6 +15,7 @@ use std::{
 
 mod alerts;
 mod args;
+mod artifacts;
 mod audit;
 mod catalog;
 pub mod certificates;
@@ -31,12 +32,14 @@ mod download;
 mod events;
 pub mod failure;
 mod history;
+pub mod import;
 mod legacy;
 mod lists;
 mod pagination;
 pub mod profiles;
 pub mod provisioning;
 mod rollouts;
+mod rules;
 mod shadows;
 mod show;
 mod sinks;
@@ -187,6 +190,9 @@ fn dispatch(
         Command::Configuration(args) => Box::pin(configurations::run(client, args, style)),
         Command::Rollout(args) => Box::pin(rollouts::run(client, args, style)),
         Command::Stream(args) => Box::pin(streams::run(client, args, style)),
+        Command::Rule(args) => Box::pin(rules::run(client, args, style)),
+        Command::Artifact(args) => Box::pin(artifacts::run(client, args, style)),
+        Command::Authorizer(verb) => Box::pin(catalog::run(client, Kind::Authorizer, verb, style)),
         Command::Sink(args) => Box::pin(sinks::run(client, args, style)),
         Command::Event(args) => Box::pin(events::run(client, args, style)),
         Command::Profile(args) => Box::pin(profiles::run(client, args, style)),

@@ -105,7 +105,7 @@ fn count_summary(body: &Value, done: &str) -> String {
 }
 
 /// Formats a note about nodes that did not respond.
-fn missing_nodes_note(body: &Value) -> String {
+pub(super) fn missing_nodes_note(body: &Value) -> String {
     let nodes: Vec<_> = items(body, "missing_nodes").map(text).collect();
     if nodes.is_empty() {
         return String::new();

@@ -13,11 +13,17 @@ const EXAMPLES_MAX: usize = 4;
 /// The commands of `umbel ctl`, by topic.
 const TOPICS: [(&str, &str); 9] = [
     ("Devices", "device shadow client trace site group"),
-    ("Fleet changes", "command configuration rollout"),
-    ("Data", "stream sink event profile controller enrollment"),
+    ("Fleet changes", "command configuration rollout artifact"),
+    (
+        "Data",
+        "stream rule sink event profile controller enrollment",
+    ),
     ("History", "history timeline presence outages heartbeats"),
     ("Alerts", "alert alert-rule channel"),
-    ("Security", "certificate policy provisioning audit"),
+    (
+        "Security",
+        "certificate policy authorizer provisioning audit",
+    ),
     ("Catalog", "resource apply diff"),
     ("Cluster", "status node shard cluster site-link"),
     ("Login", "login logout context"),

@@ -36,7 +36,9 @@ pub use self::health::{
 pub(crate) use self::{faces::errors::Dialect, input::PathParams};
 
 mod alerts;
+mod artifacts;
 mod audit;
+mod authorizers;
 mod body;
 mod cameras;
 pub(crate) mod catalog;
@@ -53,6 +55,7 @@ pub(crate) mod feed;
 mod fleet;
 mod health;
 pub(crate) mod history;
+mod import;
 mod input;
 mod lists;
 mod openapi;
@@ -60,6 +63,7 @@ mod profiles;
 mod provisioning;
 mod rollouts;
 mod routes;
+mod rules;
 pub(crate) mod shadows;
 mod sinks;
 mod sites;
@@ -209,6 +213,7 @@ fn escape_ambiguous_device_id(request: &Request) -> Option<&'static str> {
 pub(crate) fn table() -> Vec<Route> {
     let features = [
         alerts::routes(),
+        artifacts::routes(),
         audit::routes(),
         cameras::routes(),
         catalog::routes(),
@@ -225,10 +230,12 @@ pub(crate) fn table() -> Vec<Route> {
         fleet::routes(),
         health::routes(),
         history::routes(),
+        import::routes(),
         lists::routes(),
         profiles::routes(),
         provisioning::routes(),
         rollouts::routes(),
+        rules::routes(),
         shadows::routes(),
         sinks::routes(),
         sites::routes(),

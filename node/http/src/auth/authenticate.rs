@@ -292,7 +292,11 @@ fn has_secret(headers: &HeaderMap) -> bool {
 }
 
 pub(super) async fn by_certificate(devices: &AccessControl, peer: &Peer) -> AuthContext {
-    let caller = match devices.identify(&peer.certificates).await {
+    let source = umbel_services::identity::Source {
+        address: peer.address,
+        chain: &peer.certificates,
+    };
+    let caller = match devices.identify(source).await {
         Ok(caller) => caller,
         Err(refused) => {
             // Not 401, which makes a device discard its certificate or register again.

@@ -14,6 +14,7 @@ use umbel_core::{
     access::{AccessScope, Area, Verb},
     escalation::EscalationError,
 };
+use umbel_pki::sigv4::{Signature, SignatureError};
 use umbel_services::{
     Services,
     access::{Grantor, Principal, RateLimiter, Scope, address_key},
@@ -21,10 +22,7 @@ use umbel_services::{
     users::{AuthenticationError, Gatekeeper},
 };
 
-use super::{
-    error::{AwsError, Exception},
-    signature::{self, Signature},
-};
+use super::error::{AwsError, Exception};
 use crate::{
     cursor,
     problem::Problem,
@@ -108,8 +106,8 @@ pub(super) async fn authenticate(
     let rights = Arc::clone(&principal.rights);
     parts.extensions.insert(principal);
     parts.extensions.insert(call);
-    let is_for_jobs_data =
-        matches!(Signature::read(&parts.headers), Ok(Some(signed)) if signed.is_for_jobs_data);
+    let is_for_data_plane =
+        matches!(Signature::read(&parts.headers), Ok(Some(signed)) if signed.is_for_data_plane());
     let is_of_commands = parts.uri.path().starts_with("/command");
     let request = Request::from_parts(parts, Body::from(body));
     let mut response =
@@ -119,7 +117,7 @@ pub(super) async fn authenticate(
     let Some(mut failure) = failure.or_else(|| problem.map(AwsError::from)) else {
         return response;
     };
-    if !is_for_jobs_data {
+    if !is_for_data_plane {
         failure = failure.for_control_plane();
     }
     if is_of_commands {
@@ -226,6 +224,6 @@ fn missing_signature() -> AwsError {
     AwsError::new(Exception::MissingAuthenticationToken, why)
 }
 
-fn invalid_signature(fault: signature::SignatureError) -> AwsError {
+fn invalid_signature(fault: SignatureError) -> AwsError {
     AwsError::new(Exception::InvalidSignature, fault.0)
 }

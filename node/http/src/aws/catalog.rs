@@ -79,6 +79,11 @@ pub(super) const COMMANDS: AwsResourceType = AwsResourceType {
     word: "command",
     title: "Command",
 };
+pub(super) const RULES: AwsResourceType = AwsResourceType {
+    kind: Kind::Rule,
+    word: "rule",
+    title: "Rule",
+};
 pub(super) const SETTINGS: AwsResourceType = AwsResourceType {
     kind: Kind::Setting,
     word: "setting",
@@ -215,6 +220,9 @@ impl AwsResourceType {
 
     /// Converts a validation error, using the AWS field names.
     fn invalid(self, InvalidField { pointer, detail }: &InvalidField) -> AwsError {
+        if self.kind == Kind::Rule && pointer == "/spec/sql" {
+            return AwsError::new(Exception::SqlParse, detail);
+        }
         if self.kind == Kind::Policy {
             let place = pointer.replacen("/spec", "policyDocument", 1);
             return AwsError::new(Exception::MalformedPolicy, format!("{place}: {detail}"));

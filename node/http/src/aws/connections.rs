@@ -5,7 +5,6 @@ use std::{net::SocketAddr, ops::RangeInclusive};
 
 use axum::{
     Extension, Json,
-    extract::State,
     http::HeaderMap,
     response::{IntoResponse, Response},
 };
@@ -14,10 +13,10 @@ use serde::Serialize;
 use serde_json::json;
 use umbel_core::policy::{Action, client_may_publish};
 use umbel_mqtt::broker::Kick;
-use umbel_services::{access::Caller, clients::Client};
+use umbel_services::clients::Client;
 
 use super::{
-    DataPlane,
+    data::DataCaller,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
     publish,
@@ -97,15 +96,16 @@ impl Connection {
 }
 
 pub(super) async fn get(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller.authorize(Action::GetConnection, client.as_str())?;
+    caller
+        .authorize(Action::GetConnection, client.as_str())
+        .await?;
     let with_socket = parameters.flag("includeSocketInformation")?;
-    let found = plane
+    let found = caller
         .services
         .clients
         .get(&client)
@@ -115,35 +115,37 @@ pub(super) async fn get(
 }
 
 pub(super) async fn delete(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller.authorize(Action::DeleteConnection, client.as_str())?;
+    caller
+        .authorize(Action::DeleteConnection, client.as_str())
+        .await?;
     let how = Kick {
         clean_session: parameters.flag("cleanSession")?,
         prevent_will: parameters.flag("preventWillMessage")?,
     };
-    if !plane.services.clients.kick(&client, how).await {
+    if !caller.services.clients.kick(&client, how).await {
         return Err(unknown());
     }
     Ok(Json(json!({})).into_response())
 }
 
 pub(super) async fn subscriptions(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Segment(client): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller.authorize(Action::ListSubscriptions, client.as_str())?;
+    caller
+        .authorize(Action::ListSubscriptions, client.as_str())
+        .await?;
     let limit = parameters.number("maxResults", SUBSCRIPTIONS_PAGE_DEFAULT, SUBSCRIPTIONS_PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
     let after = parameters.next_token()?;
-    let all = plane
+    let all = caller
         .services
         .clients
         .subscriptions(&client)
@@ -170,10 +172,8 @@ pub(super) async fn subscriptions(
 }
 
 /// `SendDirectMessage`: to one client, subscribed or not.
-#[expect(clippy::too_many_arguments, reason = "each is one axum extractor")]
 pub(super) async fn send(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Extension(request): Extension<RequestId>,
     Segment(client): Segment,
     parameters: Parameters,
@@ -181,7 +181,9 @@ pub(super) async fn send(
     payload: Bytes,
 ) -> Result<Response, AwsError> {
     let client = input::client(&client)?;
-    caller.authorize(Action::SendDirectMessage, client.as_str())?;
+    caller
+        .authorize(Action::SendDirectMessage, client.as_str())
+        .await?;
     let topic = parameters
         .get("topic")
         .ok_or_else(|| AwsError::invalid("topic is missing"))?;
@@ -191,7 +193,7 @@ pub(super) async fn send(
     }
     parameters.number("timeout", CONFIRMATION_DEFAULT, CONFIRMATION)?;
     let is_confirmed = parameters.flag("confirmation")?;
-    let now = plane.services.clock.shared();
+    let now = caller.services.clock.shared();
     let message = publish::message(now, topic.to_owned(), &headers, &parameters, payload)?;
     if is_confirmed {
         // Reject the request rather than confirm an unverified delivery.
@@ -199,7 +201,7 @@ pub(super) async fn send(
             "confirmation is not supported by this server",
         ));
     }
-    if plane.services.clients.send_direct(&client, message).await {
+    if caller.services.clients.send_direct(&client, message).await {
         Ok(publish::accepted(&request))
     } else {
         Err(unknown())

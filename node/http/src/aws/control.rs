@@ -12,9 +12,10 @@ use umbel_services::{Services, access::RateLimiter, users::Gatekeeper};
 
 use super::{
     call::{self, SigV4Authenticator},
-    certificates, endpoint, event_configurations, groups, index, policies, provisioning, rollouts,
+    certificates, data, endpoint, event_configurations, groups, index, policies, provisioning,
+    rollouts,
     routes::{self, Route},
-    tags, thing_types, things,
+    rules, tags, thing_types, things,
 };
 use crate::{
     audit::{self, Audit},
@@ -59,6 +60,7 @@ pub(super) fn table() -> Vec<Route> {
         certificates::ca_registration::routes(),
         certificates::cas::routes(),
         certificates::principals::routes(),
+        data::routes(),
         endpoint::routes(),
         event_configurations::routes(),
         groups::routes(),
@@ -76,6 +78,7 @@ pub(super) fn table() -> Vec<Route> {
         rollouts::commands::routes(),
         rollouts::job_executions::routes(),
         rollouts::jobs::routes(),
+        rules::routes(),
         tags::routes(),
         thing_types::routes(),
         things::routes(),

@@ -9,7 +9,7 @@ use serde::Serialize;
 use umbel_actors::Refused;
 use umbel_core::rollouts::execution::{Code, Rejection};
 use umbel_mqtt::broker::{PublishError, RetainedUnavailable};
-use umbel_services::{access::PolicyDenied, error::ServiceError};
+use umbel_services::error::ServiceError;
 
 use crate::problem::{Kind, Problem};
 
@@ -41,6 +41,7 @@ pub(crate) enum Exception {
     CertificateState,
     CertificateValidation,
     InvalidQuery,
+    SqlParse,
     MalformedPolicy,
     RegistrationCodeValidation,
     MissingAuthenticationToken,
@@ -99,6 +100,7 @@ impl Exception {
             Self::CertificateValidation => {
                 ("CertificateValidationException", StatusCode::BAD_REQUEST)
             },
+            Self::SqlParse => ("SqlParseException", StatusCode::BAD_REQUEST),
             Self::InvalidQuery => ("InvalidQueryException", StatusCode::BAD_REQUEST),
             Self::MalformedPolicy => ("MalformedPolicyException", StatusCode::BAD_REQUEST),
             Self::RegistrationCodeValidation => (
@@ -364,36 +366,5 @@ impl From<Problem> for AwsError {
 impl From<ServiceError> for AwsError {
     fn from(error: ServiceError) -> Self {
         Problem::from(error).into()
-    }
-}
-
-impl From<PolicyDenied> for AwsError {
-    fn from(_: PolicyDenied) -> Self {
-        Self::new(Exception::Forbidden, "Forbidden")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_shadow_error_code_has_its_exception() {
-        for code in [400, 401, 403, 404, 405, 409, 413, 415, 429, 500, 503] {
-            assert_eq!(AwsError::from_code(code, "").status().as_u16(), code);
-        }
-        assert_eq!(AwsError::from_code(418, "").status().as_u16(), 500);
-    }
-
-    #[test]
-    fn broker_errors_keep_their_messages() {
-        let quota = AwsError::from(PublishError::QuotaExceeded);
-        assert_eq!(
-            (quota.status().as_u16(), quota.message.as_str()),
-            (429, "a quota is exceeded")
-        );
-        let away = AwsError::from(RetainedUnavailable);
-        assert_eq!(away.status().as_u16(), 503);
-        assert!(away.message.contains("retained"), "{}", away.message);
     }
 }

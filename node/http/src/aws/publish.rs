@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use axum::{
     Extension, Json,
-    extract::State,
     http::HeaderMap,
     response::{IntoResponse, Response},
 };
@@ -14,19 +13,16 @@ use umbel_core::{
     message::{Message, Qos},
     time::Timestamp,
 };
-use umbel_services::access::Caller;
 
 use super::{
-    DataPlane,
+    data::DataCaller,
     error::{AwsError, Exception},
     input::{self, Parameters, Segment},
 };
 use crate::{limits::PUBLISH_BYTES_MAX, server::layers::RequestId};
 
-#[expect(clippy::too_many_arguments, reason = "each is one axum extractor")]
 pub(super) async fn publish(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Extension(request): Extension<RequestId>,
     Segment(topic): Segment,
     parameters: Parameters,
@@ -35,13 +31,13 @@ pub(super) async fn publish(
 ) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
     let retain = parameters.flag("retain")?;
-    caller.authorize_publish(&topic, retain)?;
+    caller.authorize_publish(&topic, retain).await?;
     let qos = match parameters.number("qos", 0, 0..=1)? {
         0 => Qos::AtMostOnce,
         _ => Qos::AtLeastOnce,
     };
     let draft = message(
-        plane.services.clock.shared(),
+        caller.services.clock.shared(),
         topic,
         &headers,
         &parameters,
@@ -52,7 +48,7 @@ pub(super) async fn publish(
         retain,
         ..draft
     };
-    plane.services.clients.publish_as(message, &caller).await?;
+    caller.publish(message).await?;
     Ok(accepted(&request))
 }
 

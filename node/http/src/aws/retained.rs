@@ -3,18 +3,16 @@
 use std::ops::RangeInclusive;
 
 use axum::{
-    Extension, Json,
-    extract::State,
+    Json,
     response::{IntoResponse, Response},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use umbel_core::{message::Message, policy::Action};
-use umbel_services::access::Caller;
 
 use super::{
-    DataPlane,
+    data::DataCaller,
     error::AwsError,
     input::{self, Parameters, Segment},
 };
@@ -55,14 +53,10 @@ struct Summary {
     last_modified_time: u64,
 }
 
-pub(super) async fn get(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
-    Segment(topic): Segment,
-) -> Result<Response, AwsError> {
+pub(super) async fn get(caller: DataCaller, Segment(topic): Segment) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
-    caller.authorize(Action::GetRetainedMessage, &topic)?;
-    let found = plane.services.broker.retained_get(&topic).await?;
+    caller.authorize(Action::GetRetainedMessage, &topic).await?;
+    let found = caller.services.broker.retained_get(&topic).await?;
     let message = found.ok_or_else(|| {
         AwsError::not_found(format!("No retained message exists for topic: '{topic}'"))
     })?;
@@ -76,15 +70,11 @@ pub(super) async fn get(
     Ok(Json(retained).into_response())
 }
 
-pub(super) async fn list(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
-    parameters: Parameters,
-) -> Result<Response, AwsError> {
-    caller.authorize(Action::ListRetainedMessages, "")?;
+pub(super) async fn list(caller: DataCaller, parameters: Parameters) -> Result<Response, AwsError> {
+    caller.authorize(Action::ListRetainedMessages, "").await?;
     let limit = parameters.number("maxResults", PAGE_DEFAULT, PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
-    let page = plane
+    let page = caller
         .services
         .broker
         .retained_list(parameters.next_token()?.as_deref(), limit)

@@ -18,7 +18,7 @@ use crate::server::policy::{AuditRule, Permission, PolicyTable, RoutePolicy};
 ///
 /// The audit rule is required unless the method is `GET`. `ANY` matches all methods.
 macro_rules! routes {
-    ($($method:ident $path:expr => $handler:ident, $permission:expr $(, $audit:expr)?;)+) => {{
+    ($($method:ident $path:expr => $handler:path, $permission:expr $(, $audit:expr)?;)+) => {{
         use $crate::server::policy::prelude::*;
         vec![$(
             $crate::aws::routes::Route::new(
@@ -40,12 +40,18 @@ pub(super) use routes;
 /// One call. The handler's type is erased, so axum's routing is compiled once for all calls.
 pub(super) struct Route {
     method: Option<Method>,
-    path: &'static str,
+    pub(super) path: &'static str,
     policy: RoutePolicy,
-    handler: Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
+    pub(super) handler: Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
 }
 
 impl Route {
+    pub(super) fn accepts(&self, method: &Method) -> bool {
+        self.method
+            .as_ref()
+            .is_none_or(|own| own == method || own == Method::GET && method == Method::HEAD)
+    }
+
     pub(super) fn new<T>(
         method: Option<Method>,
         path: &'static str,

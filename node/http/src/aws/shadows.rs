@@ -3,8 +3,7 @@
 use std::ops::RangeInclusive;
 
 use axum::{
-    Extension, Json,
-    extract::State,
+    Json,
     http::{HeaderValue, header},
     response::{IntoResponse, Response},
 };
@@ -15,10 +14,9 @@ use umbel_core::{
     policy::Action,
     shadow::{self, Origin, Reply, ShadowKind, Verb},
 };
-use umbel_services::access::Caller;
 
 use super::{
-    DataPlane,
+    data::DataCaller,
     error::AwsError,
     input::{self, Parameters, Segment},
 };
@@ -39,50 +37,54 @@ struct Names {
 }
 
 pub(super) async fn get(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller.authorize_shadow(Action::GetThingShadow, &thing, shadow.as_ref())?;
-    call_shadow(&plane, &thing, shadow, Verb::Get, Bytes::new()).await
+    caller
+        .authorize_shadow(Action::GetThingShadow, &thing, shadow.as_ref())
+        .await?;
+    call_shadow(&caller, &thing, shadow, Verb::Get, Bytes::new()).await
 }
 
 pub(super) async fn update(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
     payload: Bytes,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller.authorize_shadow(Action::UpdateThingShadow, &thing, shadow.as_ref())?;
-    call_shadow(&plane, &thing, shadow, Verb::Update, payload).await
+    caller
+        .authorize_shadow(Action::UpdateThingShadow, &thing, shadow.as_ref())
+        .await?;
+    call_shadow(&caller, &thing, shadow, Verb::Update, payload).await
 }
 
 pub(super) async fn delete(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
     let shadow = parameters.shadow()?;
-    caller.authorize_shadow(Action::DeleteThingShadow, &thing, shadow.as_ref())?;
-    call_shadow(&plane, &thing, shadow, Verb::Delete, Bytes::new()).await
+    caller
+        .authorize_shadow(Action::DeleteThingShadow, &thing, shadow.as_ref())
+        .await?;
+    call_shadow(&caller, &thing, shadow, Verb::Delete, Bytes::new()).await
 }
 
 pub(super) async fn list_named(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+    caller: DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::thing(&thing)?;
-    caller.authorize(Action::ListNamedShadowsForThing, thing.as_str())?;
+    caller
+        .authorize(Action::ListNamedShadowsForThing, thing.as_str())
+        .await?;
     let limit = parameters.number("pageSize", PAGE_DEFAULT, PAGE)?;
     let after = parameters
         .next_token()?
@@ -90,21 +92,21 @@ pub(super) async fn list_named(
         .transpose()
         .map_err(|_foreign| AwsError::invalid("Invalid nextToken"))?;
     let limit = usize::try_from(limit).unwrap_or_default();
-    let page = plane
+    let page = caller
         .services
         .devices
         .named_shadows(&thing, after, limit)
         .await?;
     let names = Names {
         results: page.names.into_iter().map(String::from).collect(),
-        timestamp: plane.services.clock.wall().seconds(),
+        timestamp: caller.services.clock.wall().seconds(),
         next_token: page.next.map(|name| cursor::encode(name.as_str())),
     };
     Ok(Json(names).into_response())
 }
 
 async fn call_shadow(
-    plane: &DataPlane,
+    caller: &DataCaller,
     thing: &DeviceId,
     name: Option<ShadowName>,
     verb: Verb,
@@ -116,7 +118,7 @@ async fn call_shadow(
         payload,
         origin: Origin::Http,
     };
-    match plane.services.devices.shadow(thing, request).await? {
+    match caller.services.devices.shadow(thing, request).await? {
         Reply::Accepted(document) => {
             let json = HeaderValue::from_static("application/json");
             Ok(([(header::CONTENT_TYPE, json)], document).into_response())

@@ -13,43 +13,37 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
 use axum::{Router, body::Body};
 use hyper::{Request, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rustls::{
-    RootCertStore, ServerConfig, SupportedProtocolVersion,
-    pki_types::{CertificateDer, PrivateKeyDer},
-    server::{Acceptor, WebPkiClientVerifier, danger::ClientCertVerifier},
-};
-use thiserror::Error;
+use rustls::{pki_types::CertificateDer, server::Acceptor};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     task::JoinHandle,
     time::{sleep, timeout},
 };
-use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tower::ServiceExt;
 use umbel_core::quota::Quota;
-use umbel_pki::ServerTls;
+
 use umbel_services::access::address_key;
 
 use self::{connections::ConnectionTable, write_timeout::WriteTimeout};
 use crate::{limits::Limits, metrics as names};
 
 pub(crate) use self::connections::ConnectionHandle;
+pub use self::tls::{ReloadableTls, TlsError, any_issuer_tls, api_tls, camera_tls, tls};
 
 mod connections;
 pub(crate) mod layers;
 pub(crate) mod overload;
 pub(crate) mod policy;
 mod streamed_body;
+mod tls;
 mod write_timeout;
 
-/// The protocol that AWS clients request on a port shared with MQTT, and plain HTTP.
-const ALPN: [&[u8]; 2] = [b"x-amzn-http-ca", b"http/1.1"];
 /// Delay after a failed accept, for example when file descriptors are exhausted.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum wait for an evicted connection's slot before another is evicted.
@@ -60,8 +54,10 @@ const BUFFER_BYTES_MIN: usize = 8192;
 /// The TLS peer of a connection. Present in the extensions of every request.
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The verified chain, leaf first. Empty without TLS or a client certificate.
+    /// The chain, leaf first. Empty without TLS or a client certificate. It is verified, except on an AWS listener of a node that
+    /// accepts registered certificates.
     pub certificates: Arc<[CertificateDer<'static>]>,
+    pub address: IpAddr,
 }
 
 /// The client's IP address. Present in the extensions of every request.
@@ -98,94 +94,31 @@ impl ListenerRole {
     }
 }
 
-/// Failure to build a TLS configuration.
-#[derive(Debug, Error)]
-pub enum TlsError {
-    /// The client CAs are not usable.
-    #[error("client authorities: {0}")]
-    Authorities(#[from] rustls::server::VerifierBuilderError),
-    /// Certificate and key are not usable.
-    #[error("server certificate: {0}")]
-    Certificate(#[from] rustls::Error),
+/// A connection whose TLS handshake an MQTT listener has completed, and the client's address.
+pub type SharedConnection = (TlsStream<TcpStream>, SocketAddr);
+
+enum Source {
+    Port(TcpListener),
+    Shared(mpsc::Receiver<SharedConnection>),
 }
 
-/// Builds TLS for AWS clients. Devices present a certificate from one of these CAs. Clients that
-/// sign their requests need none.
-pub fn tls(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    authorities: RootCertStore,
-) -> Result<Arc<ServerTls>, TlsError> {
-    let verifier = umbel_pki::client_verifier(Arc::new(authorities), true)?;
-    build_tls((chain, key), verifier, rustls::DEFAULT_VERSIONS, &ALPN)
+enum Accepted {
+    Tcp(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Builds TLS for the API. Client certificates are optional, and must be issued by a CA in
-/// `devices`.
-pub fn api_tls(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    devices: Option<RootCertStore>,
-) -> Result<Arc<ServerTls>, TlsError> {
-    let verifier = match devices {
-        Some(authorities) => umbel_pki::client_verifier(Arc::new(authorities), true)?,
-        None => WebPkiClientVerifier::no_client_auth(),
-    };
-    build_tls(
-        (chain, key),
-        verifier,
-        rustls::DEFAULT_VERSIONS,
-        &[b"http/1.1"],
-    )
-}
-
-/// TLS for cameras, which have no certificate yet.
-pub fn camera_tls(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-    is_tls12_only: bool,
-) -> Result<Arc<ServerTls>, TlsError> {
-    let versions: &[_] = if is_tls12_only {
-        &[&rustls::version::TLS12]
-    } else {
-        rustls::DEFAULT_VERSIONS
-    };
-    build_tls(
-        (chain, key),
-        WebPkiClientVerifier::no_client_auth(),
-        versions,
-        &[],
-    )
-}
-
-fn build_tls(
-    (chain, key): (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>),
-    verifier: Arc<dyn ClientCertVerifier>,
-    versions: &[&'static SupportedProtocolVersion],
-    alpn: &[&[u8]],
-) -> Result<Arc<ServerTls>, TlsError> {
-    ServerTls::new(move |provider| {
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(versions)?
-            .with_client_cert_verifier(Arc::clone(&verifier))
-            .with_single_cert(chain.clone(), key.clone_key())?;
-        config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
-        Ok(config)
-    })
-}
-
-/// A TLS configuration that can be replaced at runtime. Open connections are unaffected.
-#[derive(Clone, Debug)]
-pub struct ReloadableTls(Arc<ArcSwap<ServerTls>>);
-
-impl ReloadableTls {
-    pub fn new(config: Arc<ServerTls>) -> Self {
-        Self(Arc::new(ArcSwap::new(config)))
-    }
-
-    /// Uses `config` for all subsequent handshakes.
-    pub fn replace(&self, config: Arc<ServerTls>) {
-        self.0.store(config);
+impl Source {
+    async fn accept(&mut self) -> io::Result<(Accepted, SocketAddr)> {
+        match self {
+            Self::Port(listener) => listener
+                .accept()
+                .await
+                .map(|(stream, address)| (Accepted::Tcp(stream), address)),
+            Self::Shared(connections) => match connections.recv().await {
+                Some((stream, address)) => Ok((Accepted::Tls(Box::new(stream)), address)),
+                None => std::future::pending().await,
+            },
+        }
     }
 }
 
@@ -209,6 +142,38 @@ impl Server {
         limits: &Limits,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
+        Ok(Self::spawn(
+            (Source::Port(listener), address),
+            router,
+            role,
+            tls,
+            limits,
+        ))
+    }
+
+    /// Serves the AWS API on the port of an MQTT listener.
+    pub fn start_shared(
+        connections: mpsc::Receiver<SharedConnection>,
+        address: SocketAddr,
+        router: Router,
+        limits: &Limits,
+    ) -> Self {
+        Self::spawn(
+            (Source::Shared(connections), address),
+            router,
+            ListenerRole::Aws,
+            None,
+            limits,
+        )
+    }
+
+    fn spawn(
+        (listener, address): (Source, SocketAddr),
+        router: Router,
+        role: ListenerRole,
+        tls: Option<ReloadableTls>,
+        limits: &Limits,
+    ) -> Self {
         let (stop, stopped) = watch::channel(false);
         let slots_max = u32::try_from(limits.connections_max).unwrap_or(u32::MAX);
         let slots = Arc::new(Semaphore::new(slots_max as usize));
@@ -220,13 +185,13 @@ impl Server {
             stopped,
         };
         let accepting = tokio::spawn(accept(listener, Arc::new(door), Arc::clone(&slots)));
-        Ok(Self {
+        Self {
             address,
             stop,
             accepting,
             slots,
             slots_max,
-        })
+        }
     }
 
     pub const fn local_addr(&self) -> SocketAddr {
@@ -253,7 +218,7 @@ struct ListenerState {
     stopped: watch::Receiver<bool>,
 }
 
-async fn accept(listener: TcpListener, door: Arc<ListenerState>, slots: Arc<Semaphore>) {
+async fn accept(mut listener: Source, door: Arc<ListenerState>, slots: Arc<Semaphore>) {
     let seats = ConnectionTable::default();
     for number in 0_u64.. {
         let (stream, address) = match listener.accept().await {
@@ -303,18 +268,26 @@ async fn acquire_slot(
 
 async fn handle_connection(
     door: &ListenerState,
-    stream: TcpStream,
+    stream: Accepted,
     address: SocketAddr,
     seat: &ConnectionHandle,
 ) {
     let _open = names::GaugeGuard::new(names::CONNECTIONS, door.role.label());
+    let origin = (ClientAddress(address.ip()), seat);
+    let stream = match stream {
+        Accepted::Tcp(stream) => stream,
+        Accepted::Tls(stream) => return serve_tls(door, stream, origin).await,
+    };
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, "no TCP_NODELAY");
     }
     let Some(tls) = &door.tls else {
         let certificates = Arc::from([]);
-        let peer = Peer { certificates };
-        return serve_http(door, stream, peer, (ClientAddress(address.ip()), seat)).await;
+        let peer = Peer {
+            certificates,
+            address: address.ip(),
+        };
+        return serve_http(door, stream, peer, origin).await;
     };
     let handshake = async {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
@@ -322,23 +295,36 @@ async fn handle_connection(
         start.into_stream(config).await
     };
     match timeout(door.limits.header_timeout, Box::pin(handshake)).await {
-        Ok(Ok(stream)) => {
-            let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-            let certificates = certificates.iter().cloned().collect();
-            serve_http(
-                door,
-                stream,
-                Peer { certificates },
-                (ClientAddress(address.ip()), seat),
-            )
-            .await;
-        },
+        Ok(Ok(stream)) => serve_tls(door, Box::new(stream), origin).await,
         Ok(Err(error)) => {
             tracing::debug!(%error, %address, "TLS failed");
             count_refused(door.role, names::REASON_TLS);
         },
         Err(_elapsed) => count_refused(door.role, names::REASON_TLS),
     }
+}
+
+async fn serve_tls(
+    door: &ListenerState,
+    stream: Box<TlsStream<TcpStream>>,
+    origin: (ClientAddress, &ConnectionHandle),
+) {
+    let certificates = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .unwrap_or_default()
+        .into();
+    serve_http(
+        door,
+        stream,
+        Peer {
+            certificates,
+            address: origin.0.0,
+        },
+        origin,
+    )
+    .await;
 }
 
 /// Serves one connection until it closes or the server stops.

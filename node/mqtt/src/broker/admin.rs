@@ -188,12 +188,19 @@ impl Broker {
         let accepted = self
             .connections
             .accept(message, Attempt::Only(author), false);
-        match accepted.outcome().await {
-            Outcome::Done | Outcome::NoMatch => Ok(()),
-            Outcome::QuotaExceeded => Err(PublishError::QuotaExceeded),
-            Outcome::TooLarge => Err(PublishError::TooLarge),
-            Outcome::Unavailable => Err(PublishError::Unavailable),
-        }
+        publish_result(accepted.outcome().await)
+    }
+
+    /// Like [`Self::publish_external`], but routes the message before it returns, so that calls keep their order.
+    pub fn start_publish(
+        &self,
+        message: Message,
+    ) -> impl Future<Output = Result<(), PublishError>> + use<> {
+        let accepted = check_name(&message.topic, &self.common.config.topics).map(|()| {
+            self.connections
+                .accept(message, Attempt::Only(Author::Trusted), false)
+        });
+        async { publish_result(accepted.map_err(PublishError::Topic)?.outcome().await) }
     }
 
     pub fn connected(&self) -> usize {
@@ -266,5 +273,14 @@ impl Broker {
             inflight,
             queued,
         }
+    }
+}
+
+const fn publish_result(outcome: Outcome) -> Result<(), PublishError> {
+    match outcome {
+        Outcome::Done | Outcome::NoMatch => Ok(()),
+        Outcome::QuotaExceeded => Err(PublishError::QuotaExceeded),
+        Outcome::TooLarge => Err(PublishError::TooLarge),
+        Outcome::Unavailable => Err(PublishError::Unavailable),
     }
 }

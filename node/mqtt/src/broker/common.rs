@@ -13,6 +13,7 @@ use super::{
     config::Config,
     delivery::QueueLimits,
     diagnostics::Tracer,
+    extensions::Extensions,
     fleet::FleetPort,
     freshness::CatalogLease,
     lifetime::{FurthestClock, Moment},
@@ -35,6 +36,7 @@ pub(crate) struct Common {
     furthest: FurthestClock,
     fleet: OnceLock<Arc<dyn FleetPort>>,
     provisioning: OnceLock<Arc<dyn Provisioning>>,
+    pub(crate) extensions: Extensions,
 }
 
 impl Common {
@@ -59,6 +61,7 @@ impl Common {
             lease: OnceLock::new(),
             fleet: OnceLock::new(),
             provisioning: OnceLock::new(),
+            extensions: Extensions::default(),
         }
     }
 

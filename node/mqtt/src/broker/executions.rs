@@ -41,7 +41,12 @@ impl Connections {
             self.forward(message, (device.into(), request), move |this, answer| {
                 let now = this.common.now();
                 let (word, payload) = match answer {
-                    Ok(reply) => ("accepted", asked.accepted(&reply, JobTransport::Mqtt, now)),
+                    Ok(mut reply) => {
+                        if let Some(artifacts) = this.common.extensions.artifacts.get() {
+                            reply.document = reply.document.map(|text| artifacts.fill_urls(&text));
+                        }
+                        ("accepted", asked.accepted(&reply, JobTransport::Mqtt, now))
+                    },
                     Err(rejection) => ("rejected", asked.rejected(&rejection, now)),
                 };
                 // As on AWS, only the requester gets the response, even without a subscription.

@@ -27,6 +27,7 @@ mod connections;
 mod delivery;
 pub mod diagnostics;
 mod executions;
+pub mod extensions;
 mod fleet;
 mod fleet_router;
 mod freshness;

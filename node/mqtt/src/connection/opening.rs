@@ -35,7 +35,7 @@ enum ReadConnectError {
 /// Opens a connection on `stream`. On rejection, counts the cause and returns `None`.
 pub(crate) async fn open<S: Stream, G: Admission>(
     mut stream: S,
-    peer: Peer,
+    mut peer: Peer,
     edge: Arc<ServerContext<G>>,
     mut admitted: HalfOpenSlot,
 ) -> Option<Connection<S, G>> {
@@ -63,6 +63,7 @@ pub(crate) async fn open<S: Stream, G: Admission>(
             .open(connect, peer.clone())
             .await
     };
+    peer.upgrade = None;
     let has_left = answer.is_ok() && is_gone(&mut stream, &mut received, &edge).await;
     match answer {
         Ok((session, _)) if has_left => {
@@ -137,7 +138,13 @@ impl ConnectSummary {
         let shown = |name: &str| name.chars().take(LOGGED_NAME_CHARS_MAX).collect::<String>();
         let claimed = shown(&self.client_id);
         let is_theirs = ack.reason == ReasonCode::BadUserNameOrPassword;
-        let user = self.username.as_deref().filter(|_| is_theirs).map(shown);
+        // The query of a user name can hold a token.
+        let user = self
+            .username
+            .as_deref()
+            .filter(|_| is_theirs)
+            .and_then(|name| name.split('?').next())
+            .map(shown);
         let user = user.map_or_else(String::new, |user| format!(" as user {user:?}"));
         let (why, listener) = (ack.reason.label(), &peer.listener);
         let words = ack.reason_string.as_deref().unwrap_or_default();
@@ -341,6 +348,7 @@ mod tests {
             listener: ListenerId::new("mqtt"),
             transport: Transport::Tcp,
             certificates: None,
+            upgrade: None,
         };
         let ack = ConnAck::refused(ReasonCode::BadUserNameOrPassword);
         assert_eq!(

@@ -1,5 +1,7 @@
 //! The accept loop, and the handshakes that turn a socket into a connection.
 
+mod shared_port;
+
 use std::{
     fmt,
     fs::File,
@@ -35,7 +37,7 @@ use crate::{
     connection::{Connection, ConnectionTask, Stream, open},
     driver::Admission,
     edge::ServerContext,
-    peer::{ListenerId, Peer, Transport},
+    peer::{ListenerId, Peer, Transport, UpgradeRequest},
     refusal::Refusal,
     transport::{
         proxy::{self, Header},
@@ -73,6 +75,7 @@ struct PendingConnection<G> {
     edge: Arc<ServerContext<G>>,
     admitted: HalfOpenSlot,
     opening: Opening<G>,
+    upgrade: Option<Arc<UpgradeRequest>>,
 }
 
 /// Counted as opening until dropped.
@@ -176,6 +179,7 @@ impl<G: Admission> AcceptLoop<G> {
             edge: Arc::clone(edge),
             admitted,
             opening: Opening::new(Arc::clone(edge), transport),
+            upgrade: None,
         };
         self.start(stream, arrival, permit);
     }
@@ -199,6 +203,14 @@ impl<G: Admission> AcceptLoop<G> {
                 let certificates = certificates_of(&stream);
                 arrival.open(stream, certificates).await
             }),
+            TransportConfig::Shared(handle, origins, https) => {
+                let tasks = self.tasks.clone();
+                self.tasks.spawn(Box::pin(async move {
+                    let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                    let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
+                    Box::pin(arrival.dispatch(stream, (origins, https), (&tasks, permit))).await
+                }));
+            },
             TransportConfig::Ws(origins) => self.spawn(permit, async move {
                 let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
                 let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
@@ -305,9 +317,15 @@ impl<G: Admission> PendingConnection<G> {
         origins: &Origins,
     ) -> Step<WebSocketBytes<S>, G> {
         let edge = Arc::clone(&self.edge);
-        let handshake = Box::pin(websocket::accept(stream, origins, &edge.limits));
+        let (listener, mut upgrade) = (self.listener.clone(), None);
+        let check = |request| {
+            edge.admission
+                .check_upgrade(&listener, upgrade.insert(Arc::new(request)))
+        };
+        let handshake = Box::pin(websocket::accept(stream, origins, &edge.limits, check));
         match self.unless_evicted(handshake).await? {
             Ok((stream, client)) => {
+                self.upgrade = upgrade;
                 // Clients behind a local reverse proxy must not count as local.
                 if let Some(client) = client.filter(|_| self.address.ip().is_loopback()) {
                     self.address = SocketAddr::new(client, 0);
@@ -332,6 +350,7 @@ impl<G: Admission> PendingConnection<G> {
             edge,
             admitted,
             opening,
+            upgrade,
         } = self;
         let peer = Peer {
             address,
@@ -339,6 +358,7 @@ impl<G: Admission> PendingConnection<G> {
             listener,
             transport,
             certificates,
+            upgrade,
         };
         let connection = open(stream, peer, edge, admitted).await;
         drop(opening);

@@ -2,6 +2,9 @@
 
 use std::net::SocketAddr;
 
+use tokio::{net::TcpStream, sync::mpsc};
+use tokio_rustls::server::TlsStream;
+
 use crate::{
     peer::{ListenerId, Transport},
     transport::{tls::TlsHandle, websocket::Origins},
@@ -28,13 +31,19 @@ pub enum TransportConfig {
     Ws(Origins),
     /// WebSocket over TLS.
     Wss(TlsHandle, Origins),
+    /// MQTT, WebSocket and HTTPS on one port. HTTPS connections go to the channel.
+    Shared(
+        TlsHandle,
+        Origins,
+        mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>,
+    ),
 }
 
 impl TransportConfig {
     pub const fn transport(&self) -> Transport {
         match self {
             Self::Tcp => Transport::Tcp,
-            Self::Tls(_) => Transport::Tls,
+            Self::Tls(_) | Self::Shared(..) => Transport::Tls,
             Self::Ws(_) => Transport::Ws,
             Self::Wss(..) => Transport::Wss,
         }

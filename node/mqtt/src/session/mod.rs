@@ -144,6 +144,10 @@ impl Session {
         Some(Arc::clone(&connection.principal))
     }
 
+    pub(crate) fn policy(&self) -> &Compiled {
+        &self.policy
+    }
+
     /// Replaces the policy. Subscriptions stay, but denied messages are not delivered.
     pub(crate) fn set_policy(&mut self, policy: Arc<Compiled>) {
         self.policy = policy;

@@ -2,14 +2,7 @@
 
 use std::sync::Arc;
 
-use umbel_core::{
-    ids::{DeviceId, ShadowName},
-    policy::{Action, Compiled},
-};
-
-/// The device's policy does not allow the request.
-#[derive(Clone, Copy, Debug)]
-pub struct PolicyDenied;
+use umbel_core::{ids::DeviceId, policy::Compiled};
 
 /// A device that authenticated with a client certificate.
 #[derive(Clone)]
@@ -21,32 +14,18 @@ pub struct Caller {
     pub policy: Arc<Compiled>,
 }
 
-impl Caller {
-    /// Fails with `Forbidden` unless the policy allows the action.
-    pub fn authorize(&self, action: Action, resource: &str) -> Result<(), PolicyDenied> {
-        self.ensure_granted(self.policy.allows(action, resource))
-    }
+/// A caller whose permissions are a policy.
+#[derive(Clone)]
+pub struct PolicyCaller {
+    pub device: Option<DeviceId>,
+    pub policy: Arc<Compiled>,
+}
 
-    /// Authorizes an action on a shadow.
-    pub fn authorize_shadow(
-        &self,
-        action: Action,
-        thing: &DeviceId,
-        shadow: Option<&ShadowName>,
-    ) -> Result<(), PolicyDenied> {
-        self.ensure_granted(self.policy.allows_shadow(action, thing, shadow))
-    }
-
-    /// Authorizes a publish, including the restrictions that no policy can lift.
-    pub fn authorize_publish(&self, topic: &str, retain: bool) -> Result<(), PolicyDenied> {
-        self.ensure_granted(self.policy.may_publish(topic, retain))
-    }
-
-    fn ensure_granted(&self, is_granted: bool) -> Result<(), PolicyDenied> {
-        if is_granted {
-            return Ok(());
+impl From<Caller> for PolicyCaller {
+    fn from(caller: Caller) -> Self {
+        Self {
+            device: Some(caller.device),
+            policy: caller.policy,
         }
-        tracing::debug!(principal = %self.principal, "forbidden");
-        Err(PolicyDenied)
     }
 }

@@ -106,6 +106,14 @@ impl<'a> Grantor<'a> {
         self.check(Grant::Attach(policy, holder))
     }
 
+    /// Checks that the caller may trust a certificate without its CA. Its creator chooses the fields that policies read.
+    pub fn check_registration_without_ca(self) -> Result<(), ServiceError> {
+        if self.rights.manages_all_devices() {
+            return Ok(());
+        }
+        Err(ServiceError::new(Kind::Forbidden).with_detail("registering a certificate without its CA needs all permissions on devices, shadows and clients, without a device scope"))
+    }
+
     /// Checks the use of a common name, which many devices may share.
     pub fn check_common_name(self, name: &str) -> Result<(), EscalationError> {
         if self.is_shared(name) {

@@ -10,10 +10,11 @@ mod quota;
 mod rate_limit;
 mod scope;
 mod stream;
+pub mod topics;
 pub mod visibility;
 
 pub use self::{
-    caller::{Caller, PolicyDenied},
+    caller::{Caller, PolicyCaller},
     grants::Grantor,
     principal::{AuthMethod, Principal},
     quota::{ByteRate, Permit, Pool, Requester, Reserve, Share, Shares},

@@ -23,7 +23,9 @@ use umbel_storage::ProposeError;
 pub use self::encryption::SecretCipher;
 use crate::{
     alerts,
-    certificates::Signers,
+    artifacts::replication::replicate,
+    certificates::{Signers, Vault as _},
+    cluster::ClusterService,
     configurations, rollouts, sinks,
     users::{CatalogAccess, PasswordChecker, Secret, prepare_change, with_signing_key},
 };
@@ -86,6 +88,7 @@ pub struct ConfiguredResource {
 pub struct CatalogService {
     pub(crate) store: Arc<CatalogStore>,
     pub(crate) checks: Arc<PasswordChecker>,
+    cluster: ClusterService,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) configured: Vec<ConfiguredResource>,
     pub(crate) signers: Arc<Signers>,
@@ -150,12 +153,13 @@ impl CatalogService {
         store: &Arc<CatalogStore>,
         checks: Arc<PasswordChecker>,
         signers: &Arc<Signers>,
-        clock: &Arc<dyn Clock>,
+        cluster: &ClusterService,
     ) -> Self {
         Self {
             store: Arc::clone(store),
             checks,
-            clock: Arc::clone(clock),
+            clock: Arc::clone(&cluster.0.clock),
+            cluster: cluster.clone(),
             configured: settings.configured,
             signers: Arc::clone(signers),
             terms: settings.terms,
@@ -227,9 +231,20 @@ impl CatalogService {
                     alerts::check(&self.store, &self.shadow_fields, &prepared.change, now)?;
                     Ok(prepared)
                 },
+                Kind::Authorizer => {
+                    crate::authorizers::check(&self.read(Catalog::clone), &prepared.change)?;
+                    Ok(prepared)
+                },
+                Kind::Artifact => {
+                    replicate(&self.cluster, &self.read(Catalog::clone), &prepared.change).await?;
+                    // This key signs the download URLs.
+                    self.store.sealing_key().await.map_err(refused)?;
+                    Ok(prepared)
+                },
                 Kind::Token => with_signing_key(self.store.as_ref(), prepared).await,
                 Kind::Site
                 | Kind::Sink
+                | Kind::Rule
                 | Kind::Channel
                 | Kind::Silence
                 | Kind::Group

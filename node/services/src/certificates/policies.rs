@@ -100,7 +100,7 @@ async fn change(
 }
 
 /// Marks the policy as attached, which makes every node read the attachments of certificates.
-async fn mark_attached(
+pub(crate) async fn mark_attached(
     services: &Services,
     policy: &Name,
     by: &str,

@@ -65,6 +65,12 @@ impl CertificateService {
             let known = self.router.certificate(&certificate.id).await?;
             // Keep the existing status and policies. Only the certificate's details may be new.
             let wanted = match known {
+                // The common name of such a certificate must not become its device.
+                Some(known)
+                    if known.is_trusted_without_ca() && !certificate.is_trusted_without_ca() =>
+                {
+                    known
+                },
                 Some(known) => Certificate {
                     status: known.status,
                     policies: known.policies,

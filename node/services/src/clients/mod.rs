@@ -18,7 +18,7 @@ use umbel_mqtt::broker::{
     Broker, Kick, PublishError, SubscriptionView, diagnostics::DiagnosticsRequest,
 };
 
-use crate::{access::Caller, cluster::ClusterService};
+use crate::{access::PolicyCaller, cluster::ClusterService};
 
 pub use self::{
     diagnostics::Diagnosis,
@@ -106,10 +106,13 @@ impl ClientService {
     pub fn publish_as<'a>(
         &'a self,
         mut message: Message,
-        caller: &'a Caller,
+        caller: &'a PolicyCaller,
     ) -> BoxFuture<'a, Result<(), PublishError>> {
         message.publisher = Some(self.publisher.clone());
-        let author = Author::Device(&caller.device, &caller.policy);
+        let author = match &caller.device {
+            Some(device) => Author::Device(device, &caller.policy),
+            None => Author::Client(&caller.policy),
+        };
         self.broker.publish_as(message, author).boxed()
     }
 

@@ -155,6 +155,9 @@ impl Handover {
         let heir = cluster.pick_heir(self.failures);
         let heir = heir.ok_or("no active node is reachable to take over the data")?;
         let failed = |what| move |why| format!("cannot hand over {what} to node {heir}: {why}");
+        crate::artifacts::replication::hand_over(cluster, heir)
+            .await
+            .map_err(failed("artifacts"))?;
         let media = self.media.run(cluster, heir).await;
         if !media.map_err(failed("attachments"))? {
             return Ok("it waits for its last uploads".to_owned());

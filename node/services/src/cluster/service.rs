@@ -71,6 +71,8 @@ pub struct LocalNode {
     pub usage: UsageLog,
     pub handover: HandoverProgress,
     pub sinks: Arc<umbel_sinks::Sinks>,
+    pub rules: Arc<crate::rules::RuleEngine>,
+    pub artifacts: Arc<crate::artifacts::ArtifactStore>,
     pub access: Arc<AccessControl>,
 }
 

@@ -7,7 +7,15 @@ use umbel_mqtt::authenticate::{
     Reauthorization,
 };
 
-use super::{AccessControl, device_context, settings::AuthMethod, trust_store::InvalidCertificate};
+use umbel_mqtt::peer::{ListenerId, UpgradeRequest};
+use umbel_pki::sigv4::PresignedUrl;
+
+use super::{
+    AccessControl, device_context,
+    settings::AuthMethod,
+    trust_store::InvalidCertificate,
+    variables::{Source, carry_over},
+};
 
 impl Authenticator for AccessControl {
     fn identify<'a>(
@@ -15,7 +23,17 @@ impl Authenticator for AccessControl {
         credentials: Credentials<'a>,
     ) -> BoxFuture<'a, Result<Identity, AuthError>> {
         Box::pin(async move {
-            let identity = self.authenticate(credentials).await?;
+            let mut identity = self.authenticate(credentials).await?;
+            if identity.policy.unresolved().next().is_some() {
+                let source = Source {
+                    address: credentials.address,
+                    chain: credentials.certificates.unwrap_or_default(),
+                };
+                let resolved =
+                    Box::pin(self.resolve_variables(identity.policy, source, Some(credentials)))
+                        .await;
+                identity.policy = resolved.map_err(|_unreachable| AuthError::Busy)?;
+            }
             self.record_accepted(credentials, &identity);
             Ok(identity)
         })
@@ -45,13 +63,44 @@ impl Authenticator for AccessControl {
         self.is_reattached(principal)
     }
 
+    fn check_upgrade(&self, listener: &ListenerId, request: &UpgradeRequest) -> Result<(), String> {
+        let method = self.rules.get(listener.as_str()).map(|rule| rule.identity);
+        match (method, PresignedUrl::read(&request.0)) {
+            (Some(AuthMethod::RegisteredCertificate | AuthMethod::Authorizer), Some(url)) => {
+                self.verify_url(&url).map(drop)
+            },
+            _ => Ok(()),
+        }
+    }
+
+    fn reauthorize(&self, known: ConnectedClient<'_>) -> Reauthorization {
+        match self.current_policy(known) {
+            Reauthorization::NewPolicy(policy) => carry_over(policy, known)
+                .map_or(Reauthorization::Revoked, Reauthorization::NewPolicy),
+            other @ (Reauthorization::Unchanged | Reauthorization::Revoked) => other,
+        }
+    }
+}
+
+impl AccessControl {
     /// Rechecks only CA trust, revocation and permissions. The connection enforces certificate
     /// expiry itself.
-    fn reauthorize(&self, known: ConnectedClient<'_>) -> Reauthorization {
+    fn current_policy(&self, known: ConnectedClient<'_>) -> Reauthorization {
         let Some(rule) = self.rules.get(known.listener.as_str()) else {
             return Reauthorization::Unchanged;
         };
+        if let Some(context) = known
+            .policy
+            .context()
+            .filter(|context| context.is_registered)
+        {
+            return self.reauthorize_registered(known, context.thing.as_ref());
+        }
         match rule.identity {
+            AuthMethod::Authorizer => self.reauthorize_external(known),
+            AuthMethod::RegisteredCertificate if known.certificates.is_none() => {
+                self.reauthorize_external(known)
+            },
             AuthMethod::Anonymous => Reauthorization::Unchanged,
             AuthMethod::Password => {
                 let account = self.policies.account(known.principal);
@@ -67,7 +116,9 @@ impl Authenticator for AccessControl {
                 context.thing = known.client.as_device();
                 Reauthorization::NewPolicy(self.policies.default_device_policy().compile(&context))
             },
-            AuthMethod::Certificate | AuthMethod::SharedCertificate => {
+            AuthMethod::Certificate
+            | AuthMethod::SharedCertificate
+            | AuthMethod::RegisteredCertificate => {
                 let chain = known.certificates.unwrap_or_default();
                 let bearer = match self.authorities.validate(chain, self.clock.wall()) {
                     Ok(valid) => valid.bearer,
@@ -80,7 +131,7 @@ impl Authenticator for AccessControl {
                 if self.sites_of(chain).is_err() {
                     return Reauthorization::Revoked;
                 }
-                let is_own = rule.identity == AuthMethod::Certificate;
+                let is_own = rule.identity != AuthMethod::SharedCertificate;
                 if let Some(standing) =
                     self.reauthorize_by_profile(known.client, &bearer, chain, is_own)
                 {

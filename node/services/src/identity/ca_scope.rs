@@ -29,7 +29,10 @@ impl AccessControl {
             Err(why) => return Ok(Some(why)),
         };
         let registry = self.registry.get().ok_or(Refused::Stopping)?;
-        let at = registry.site(device).await?;
+        let at = registry
+            .attributes(device)
+            .await?
+            .and_then(|attributes| attributes.site);
         let other = sites
             .iter()
             .find(|site| Some(site.as_str()) != at.as_deref());

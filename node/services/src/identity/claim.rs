@@ -87,7 +87,12 @@ impl AccessControl {
     /// Returns `true` if the listener requires a per-device certificate or a bootstrap certificate.
     pub(crate) fn requires_device_certificates(&self, listener: &ListenerId) -> bool {
         let rule = self.rules.get(listener.as_str());
-        rule.is_some_and(|rule| rule.identity == AuthMethod::Certificate)
+        rule.is_some_and(|rule| {
+            matches!(
+                rule.identity,
+                AuthMethod::Certificate | AuthMethod::RegisteredCertificate
+            )
+        })
     }
 
     /// Returns the error for a bootstrap certificate that is no longer valid, and records it in the

@@ -20,29 +20,35 @@ use super::{AccessControl, attached_policies::SWEEPS_BEFORE_EVICTION};
 
 /// Cached group memberships of the devices that connected to this node.
 #[derive(Debug, Default)]
-pub(super) struct MembershipCache(RwLock<HashMap<DeviceId, CachedMembership>>);
+pub(super) struct MembershipCache(RwLock<HashMap<(DeviceId, CertificateId), CachedMembership>>);
 
 #[derive(Debug)]
 struct CachedMembership {
-    certificate: CertificateId,
     groups: Vec<Name>,
     looks: u8,
 }
 
+/// A device can have connections with several certificates, under different client IDs.
+fn cache_key(device: &DeviceId, bearer: &CertificateIdentity) -> Option<(DeviceId, CertificateId)> {
+    Some((device.clone(), bearer.certificate_id.parse().ok()?))
+}
+
 impl MembershipCache {
     fn update(&self, device: &DeviceId, bearer: &CertificateIdentity, groups: Vec<Name>) {
-        let mut all = self.0.write();
-        match bearer.certificate_id.parse() {
-            Ok(certificate) if !groups.is_empty() => all.insert(
-                device.clone(),
+        let Some(key) = cache_key(device, bearer) else {
+            return;
+        };
+        if groups.is_empty() {
+            self.0.write().remove(&key);
+        } else {
+            self.0.write().insert(
+                key,
                 CachedMembership {
-                    certificate,
                     groups,
                     looks: SWEEPS_BEFORE_EVICTION,
                 },
-            ),
-            Ok(_) | Err(_) => all.remove(device),
-        };
+            );
+        }
     }
 
     /// Evicts the devices whose certificate no connection uses. `each` visits the principals of all
@@ -54,9 +60,9 @@ impl MembershipCache {
         let connected = Mutex::new(HashSet::<CertificateId>::new());
         each(&|principal| connected.lock().extend(principal.parse::<CertificateId>()));
         let connected = connected.into_inner();
-        self.0.write().retain(|_, member| {
+        self.0.write().retain(|(_, certificate), member| {
             member.looks = member.looks.saturating_sub(1);
-            member.looks > 0 || connected.contains(&member.certificate)
+            member.looks > 0 || connected.contains(certificate)
         });
     }
 }
@@ -76,7 +82,13 @@ impl AccessControl {
             return Ok(self.policies.for_attachments(&attached));
         }
         let registry = self.registry.get().ok_or(Refused::Stopping)?;
-        let groups = registry.groups(device).await?;
+        let groups = Vec::from_iter(
+            registry
+                .attributes(device)
+                .await?
+                .unwrap_or_default()
+                .groups,
+        );
         let policy = self.policies.for_group_member(&attached, &groups);
         if !is_request {
             self.members.update(device, bearer, groups);
@@ -90,15 +102,18 @@ impl AccessControl {
         device: &DeviceId,
         bearer: &CertificateIdentity,
     ) -> Policy {
+        let Some(key) = cache_key(device, bearer) else {
+            return Policy::deny_all();
+        };
         let groups = self
             .members
             .0
             .read()
-            .get(device)
+            .get(&key)
             .map(|member| member.groups.clone());
         if groups.is_some() && !self.policies.has_group_policies() {
             // Membership changes no longer disconnect the device, so the entry would go stale.
-            self.members.0.write().remove(device);
+            self.members.0.write().remove(&key);
         }
         self.policies
             .for_group_member(&self.cached_policies(bearer), &groups.unwrap_or_default())

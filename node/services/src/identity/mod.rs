@@ -25,24 +25,28 @@ mod authenticator;
 mod ca_scope;
 mod callers;
 mod claim;
+mod external;
 mod first_use;
 mod groups;
 mod jit;
 mod outcome;
 mod policy_cache;
 mod profiles;
+mod registered;
 mod registry;
 mod revoked;
 mod settings;
+mod signed;
 mod stored_sessions;
 #[cfg(test)]
 mod tests;
 mod trust_store;
 mod usage;
+mod variables;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use rustls::pki_types::CertificateDer;
@@ -70,8 +74,12 @@ pub use self::{
     revoked::RevocationList,
     settings::{AuthMethod, IdentitySettings, ListenerAuth, StaticUser, UserPolicy},
     trust_store::{ClientCaStore, InvalidCertificate},
+    variables::Source,
 };
-use crate::users::{PasswordChecker, PasswordError};
+use crate::{
+    authorizers::Authorizers,
+    users::{Gatekeeper, PasswordChecker, PasswordError},
+};
 
 /// Policy variable that holds the common name of the client's certificate.
 const COMMON_NAME: &str = "iot:Certificate.Subject.CommonName";
@@ -98,6 +106,9 @@ pub struct AccessControl {
     /// Cache of the policies attached to certificates.
     attached: AttachedPolicyCache,
     members: MembershipCache,
+    lookups: registered::Lookups,
+    authorizers: Authorizers,
+    gatekeeper: OnceLock<Weak<dyn Gatekeeper>>,
     admission: Admission,
     clock: Arc<dyn Clock>,
 }
@@ -126,6 +137,9 @@ impl AccessControl {
             first_uses: FirstUses::default(),
             attached: AttachedPolicyCache::default(),
             members: MembershipCache::default(),
+            lookups: registered::Lookups::default(),
+            authorizers: Authorizers::new(Arc::clone(&clock)),
+            gatekeeper: OnceLock::new(),
             admission: settings.admission,
             clock,
         }
@@ -143,6 +157,10 @@ impl AccessControl {
         self.authorities.clone()
     }
 
+    pub const fn authorizers(&self) -> &Authorizers {
+        &self.authorizers
+    }
+
     /// Returns the certificates that recently authenticated a client.
     pub(crate) const fn uses(&self) -> &CertificateUses {
         &self.uses
@@ -157,7 +175,9 @@ impl AccessControl {
     /// Applies the catalog's policies, profiles and users. Returns `true` if open connections must
     /// be reauthorized.
     pub fn apply_catalog(&self, catalog: &Catalog) -> bool {
-        self.policies.apply_catalog(catalog) | self.profiles.apply_catalog(catalog)
+        self.policies.apply_catalog(catalog)
+            | self.profiles.apply_catalog(catalog)
+            | self.authorizers.apply_catalog(catalog)
     }
 
     async fn authenticate(&self, shown: Credentials<'_>) -> Result<Identity, AuthError> {
@@ -182,6 +202,12 @@ impl AccessControl {
                     .await
             },
             AuthMethod::ClientId => self.authenticate_client_id(client),
+            AuthMethod::RegisteredCertificate if shown.certificates.is_some() => {
+                Box::pin(self.authenticate_registered(client, shown)).await
+            },
+            AuthMethod::RegisteredCertificate | AuthMethod::Authorizer => {
+                Box::pin(self.authenticate_external(client, shown, rule.authorizer.as_ref())).await
+            },
             AuthMethod::Password => self.authenticate_password(client, shown).await,
             AuthMethod::Anonymous => Ok(self.anonymous_identity(client)),
         }
@@ -413,22 +439,25 @@ fn denied(client: ClientId, kind: Kind, principal: &str, why: &str) -> AuthError
 }
 
 const fn is_unproven(identity: AuthMethod) -> bool {
-    matches!(proof(identity), ClientIdProof::Claim)
+    matches!(proof(identity), Some(ClientIdProof::Claim))
 }
 
-/// Returns the proof of client ID ownership that an authentication method provides.
-const fn proof(identity: AuthMethod) -> ClientIdProof {
-    match identity {
+/// Returns the proof of client ID ownership that an authentication method provides, or `None` if it
+/// depends on whether the client is a device or an app.
+const fn proof(identity: AuthMethod) -> Option<ClientIdProof> {
+    Some(match identity {
+        AuthMethod::RegisteredCertificate | AuthMethod::Authorizer => return None,
         AuthMethod::Certificate => ClientIdProof::Own,
         AuthMethod::SharedCertificate => ClientIdProof::Fleet,
         AuthMethod::Password => ClientIdProof::Account,
         AuthMethod::ClientId | AuthMethod::Anonymous => ClientIdProof::Claim,
-    }
+    })
 }
 
 /// Returns the proof level of each listener, for deciding client ID ownership.
 pub fn proofs(settings: &IdentitySettings) -> ListenerProofs {
     let listeners = settings.listeners.iter();
-    let proofs = listeners.map(|(name, listener)| (name.clone(), proof(listener.identity)));
+    let proofs =
+        listeners.filter_map(|(name, listener)| Some((name.clone(), proof(listener.identity)?)));
     Arc::new(proofs.collect())
 }

@@ -15,8 +15,11 @@ impl AccessControl {
 
     /// Queues the certificate of an accepted device. A shared certificate belongs to no device and is left out.
     pub(super) fn record_accepted(&self, shown: Credentials<'_>, identity: &Identity) {
-        let rule = self.rules.get(shown.listener.as_str());
-        let is_own = rule.is_some_and(|rule| rule.identity == AuthMethod::Certificate)
+        let is_own = self.requires_device_certificates(shown.listener)
+            && !identity
+                .policy
+                .context()
+                .is_some_and(|context| context.is_registered)
             && identity.kind == Kind::Device
             && !identity.profile.as_ref().is_some_and(|by| by.is_shared);
         if let Some(device) = identity.device.as_ref().filter(|_| is_own) {
@@ -33,6 +36,19 @@ impl AccessControl {
         denied: &Denied,
     ) -> Option<DeviceId> {
         let chain = shown.certificates?;
+        let rule = self.rules.get(shown.listener.as_str())?;
+        if rule.identity == AuthMethod::RegisteredCertificate {
+            let is_verified = self.authorities.verifies(chain, self.clock.wall());
+            match self
+                .find_record(umbel_pki::certificate_id(chain.first()?), is_verified)
+                .await
+                .ok()?
+            {
+                Some(record) if record.is_trusted_without_ca() => return record.device,
+                _ if is_verified => {},
+                _ => return None,
+            }
+        }
         let bearer = match self.authorities.validate(chain, self.clock.wall()) {
             Ok(valid) => valid.bearer,
             Err((bearer, InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_))) => {
@@ -40,7 +56,7 @@ impl AccessControl {
             },
             Err((_, InvalidCertificate::NoSubject | InvalidCertificate::Untrusted)) => return None,
         };
-        let rule = self.rules.get(shown.listener.as_str())?;
+
         if rule.shared.contains(&bearer.common_name)
             || self.profile_for_shared_certificate(&bearer).is_some()
         {

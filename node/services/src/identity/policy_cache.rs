@@ -12,7 +12,7 @@ use umbel_core::{
     ids::Name,
     policy::{DEFAULT_DEVICE_POLICY, Policy, Subject},
     shared_map::SharedMap,
-    users::User,
+    users::{Token, User},
 };
 
 use super::settings::{IdentitySettings, UserPolicy};
@@ -79,6 +79,23 @@ impl PolicyResolver {
         let catalogued = || self.catalogued.read().device.clone();
         own.or_else(catalogued)
             .unwrap_or_else(Policy::device_default)
+    }
+
+    pub(super) fn catalog(&self) -> Catalog {
+        self.catalogued.read().source.clone()
+    }
+
+    /// Returns the union of catalog policies for an app. It allows nothing if one is missing, because that one could deny.
+    pub(super) fn for_app(&self, names: &[Name]) -> Policy {
+        let catalogued = Arc::clone(&self.catalogued.read());
+        let all: Option<Vec<_>> = names
+            .iter()
+            .map(|name| catalogued.policies.get(name).cloned())
+            .collect();
+        match all.as_deref() {
+            Some([only]) => only.clone(),
+            _ => Policy::merge(all.unwrap_or_default()),
+        }
     }
 
     /// Returns `true` if certificates can have attached policies.
@@ -209,6 +226,7 @@ impl CatalogPolicies {
         };
         let may_attach = may_attach(catalog);
         if may_attach == self.attachable.is_some()
+            && !self.signing_tokens_differ(catalog)
             && [&policies, &roles, &users, &groups]
                 .iter()
                 .all(|names| names.is_empty())
@@ -263,6 +281,17 @@ impl CatalogPolicies {
             next.update_group(group);
         }
         Some(next)
+    }
+
+    /// Only signing tokens can have MQTT connections.
+    fn signing_tokens_differ(&self, catalog: &Catalog) -> bool {
+        let changed = catalog.changed_since(&self.source, Kind::Token);
+        let versions = changed
+            .iter()
+            .flat_map(|name| [catalog, &self.source].map(|one| one.get(Kind::Token, name)));
+        versions
+            .filter_map(|token| Token::from_resource(token?))
+            .any(|token| token.is_for_aws)
     }
 
     fn account(&self, name: &Name) -> Option<Account> {

@@ -6,7 +6,8 @@ use rustls::pki_types::CertificateDer;
 use umbel_actors::{FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
     certificates::{Certificate, CertificateId, Status},
-    ids::{DeviceId, Name},
+    device::Attributes,
+    ids::DeviceId,
     profiles::Profile,
 };
 use umbel_pki::CertificateIdentity;
@@ -17,10 +18,14 @@ use super::{AccessControl, Admission};
 pub trait Registry: Send + Sync {
     /// Returns `true` if the device may connect under `listed` admission.
     fn is_listed<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>>;
-    /// Returns the static groups of a device.
-    fn groups<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
-        Box::pin(std::future::ready(Ok(Vec::new())))
+    /// Returns the attributes in the device record.
+    fn attributes<'a>(
+        &'a self,
+        _device: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<Option<Attributes>, Refused>> {
+        Box::pin(std::future::ready(Ok(None)))
     }
+
     /// Returns `true` if the device is registered as a kind that this profile cannot claim.
     fn is_foreign<'a>(
         &'a self,
@@ -38,10 +43,6 @@ pub trait Registry: Send + Sync {
     ) -> BoxFuture<'a, Result<bool, Refused>> {
         Box::pin(std::future::ready(Ok(false)))
     }
-    /// Returns the site in the device record.
-    fn site<'a>(&'a self, _device: &'a DeviceId) -> BoxFuture<'a, Result<Option<String>, Refused>> {
-        Box::pin(std::future::ready(Ok(None)))
-    }
     /// Returns the certificate record.
     fn certificate<'a>(
         &'a self,
@@ -51,14 +52,17 @@ pub trait Registry: Send + Sync {
 
 /// Fails with `Refused::Stopping` once the router is dropped.
 impl Registry for Weak<FleetRouter> {
-    fn site<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<Option<String>, Refused>> {
+    fn attributes<'a>(
+        &'a self,
+        device: &'a DeviceId,
+    ) -> BoxFuture<'a, Result<Option<Attributes>, Refused>> {
         Box::pin(async move {
             let view = self
                 .upgrade()
                 .ok_or(Refused::Stopping)?
                 .device(device)
                 .await?;
-            Ok(view.and_then(|view| view.record.attributes.site.clone()))
+            Ok(view.map(|view| view.record.attributes.clone()))
         })
     }
 
@@ -86,21 +90,6 @@ impl Registry for Weak<FleetRouter> {
         Box::pin(async move {
             let router = self.upgrade().ok_or(Refused::Stopping)?;
             router.assign_profile(profile, device, is_sure).await
-        })
-    }
-
-    fn groups<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<Vec<Name>, Refused>> {
-        Box::pin(async move {
-            let view = self
-                .upgrade()
-                .ok_or(Refused::Stopping)?
-                .device(device)
-                .await?;
-            Ok(view
-                .iter()
-                .flat_map(|view| &view.record.attributes.groups)
-                .cloned()
-                .collect())
         })
     }
 

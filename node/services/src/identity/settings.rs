@@ -24,6 +24,10 @@ pub enum AuthMethod {
     ClientId,
     Password,
     Anonymous,
+    /// A registered certificate, or one from a trusted CA. On a shared port, clients without one use `Authorizer`.
+    RegisteredCertificate,
+    /// An authorizer, or a presigned WebSocket URL.
+    Authorizer,
 }
 
 /// Authentication settings of a listener.
@@ -31,6 +35,8 @@ pub struct ListenerAuth {
     pub identity: AuthMethod,
     /// Common names of certificates that many devices share.
     pub shared: Vec<String>,
+    /// The authorizer for clients that name none.
+    pub authorizer: Option<Name>,
 }
 
 /// See `[[user]]`.

@@ -37,7 +37,12 @@ impl AccessControl {
         let common_name = match (rule.identity, rule.shared.as_slice()) {
             (AuthMethod::Certificate, _) => Some(client.as_str()),
             (AuthMethod::SharedCertificate, [only]) => Some(only.as_str()),
-            (AuthMethod::SharedCertificate, _) => return Box::pin(ready(None)),
+            (
+                AuthMethod::SharedCertificate
+                | AuthMethod::RegisteredCertificate
+                | AuthMethod::Authorizer,
+                _,
+            ) => return Box::pin(ready(None)),
             (AuthMethod::Password | AuthMethod::ClientId | AuthMethod::Anonymous, _) => None,
         };
         let variable = common_name.map(|name| (COMMON_NAME.to_owned(), name.to_owned()));
@@ -49,6 +54,9 @@ impl AccessControl {
                 policy.unwrap_or_else(Policy::deny_all)
             },
             AuthMethod::Anonymous => self.open.clone(),
+            AuthMethod::RegisteredCertificate | AuthMethod::Authorizer => {
+                return Box::pin(ready(None));
+            },
             AuthMethod::ClientId => self.policies.default_device_policy(),
             AuthMethod::Certificate | AuthMethod::SharedCertificate => {
                 let bearer = CertificateIdentity {
@@ -69,10 +77,13 @@ impl AccessControl {
                             None => policy.compile(&context),
                         },
                     )
+                    .filter(|policy| policy.unresolved().next().is_none())
                 });
             },
         };
-        Box::pin(ready(Some(policy.compile(&context))))
+        Box::pin(ready(
+            Some(policy.compile(&context)).filter(|policy| policy.unresolved().next().is_none()),
+        ))
     }
 
     /// Fetches the effective policy of a certificate, with retries.

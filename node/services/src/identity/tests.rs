@@ -39,7 +39,14 @@ fn settings(admission: Admission) -> IdentitySettings {
     ];
     let listeners = listeners.map(|(name, identity, shared)| {
         let shared = Vec::from_iter(shared.map(str::to_owned));
-        (name.to_owned(), ListenerAuth { identity, shared })
+        (
+            name.to_owned(),
+            ListenerAuth {
+                identity,
+                shared,
+                authorizer: None,
+            },
+        )
     });
     IdentitySettings {
         listeners: listeners.into(),
@@ -146,6 +153,9 @@ impl Fixture {
             password: None,
             client_id: if is_assigned { "auto.1" } else { client },
             is_assigned,
+            upgrade: None,
+            is_persistent: false,
+            will_topic: None,
         };
         Authenticator::identify(&self.access, shown).await
     }
@@ -153,6 +163,8 @@ impl Fixture {
     /// Returns `true` if the connection of `lamp` passes reauthorization.
     fn stays_connected(&self, chain: &Chain) -> bool {
         let known = ConnectedClient {
+            address: [127, 0, 0, 1].into(),
+            policy: &Policy::deny_all().compile(&Context::new(ClientId::parse("lamp").unwrap())),
             listener: &ListenerId::new("own"),
             certificates: Some(chain),
             client: &ClientId::parse("lamp").unwrap(),
@@ -162,7 +174,7 @@ impl Fixture {
     }
 
     async fn accepts_https(&self, chain: &Chain) -> bool {
-        let caller = self.access.identify(chain).await;
+        let caller = self.access.identify(source(chain)).await;
         caller.unwrap().is_some()
     }
 }
@@ -463,7 +475,7 @@ async fn attached_policies_are_merged_at_every_listener() {
         let identity = house.connect(listener, client, chain).await.unwrap();
         assert_eq!(may(&identity.policy), both, "{listener}");
     }
-    let caller = house.access.identify(&lamp).await;
+    let caller = house.access.identify(source(&lamp)).await;
     assert_eq!(may(&caller.unwrap().unwrap().policy), both);
 
     // A policy change from another node applies to open connections and to HTTPS requests.
@@ -482,6 +494,8 @@ async fn attached_policies_are_merged_at_every_listener() {
         "applies to connects in progress too"
     );
     let known = ConnectedClient {
+        address: [127, 0, 0, 1].into(),
+        policy: &Policy::deny_all().compile(&Context::new(ClientId::parse("lamp").unwrap())),
         listener: &ListenerId::new("own"),
         certificates: Some(&lamp),
         client: &ClientId::parse("lamp").unwrap(),
@@ -490,8 +504,15 @@ async fn attached_policies_are_merged_at_every_listener() {
     let Reauthorization::NewPolicy(policy) = house.access.reauthorize(known) else {
         panic!("the connection should stay open");
     };
-    let caller = house.access.identify(&lamp).await;
+    let caller = house.access.identify(source(&lamp)).await;
     for policy in [policy, caller.unwrap().unwrap().policy] {
         assert_eq!(may(&policy), [false, false, false, true]);
+    }
+}
+
+fn source(chain: &Chain) -> Source<'_> {
+    Source {
+        address: [127, 0, 0, 1].into(),
+        chain,
     }
 }

@@ -4,10 +4,14 @@
 //! connection may have expired since, so the validity period is checked again for every connect and
 //! every request.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use parking_lot::RwLock;
-use rustls::pki_types::CertificateDer;
+use rustls::{
+    RootCertStore,
+    pki_types::{CertificateDer, UnixTime},
+    server::danger::ClientCertVerifier,
+};
 use umbel_core::time::Timestamp;
 use umbel_pki::{
     CertificateIdentity, CertificateIdentityError, Issuers, ValidityPeriod, ValidityStatus,
@@ -25,6 +29,8 @@ struct TrustedCas {
     bootstrap: Issuers,
     /// The certificates of the `devices` CAs, for export to other verifiers.
     certificates: Vec<CertificateDer<'static>>,
+    /// Verifies chains of both kinds of CAs.
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 /// A certificate that is currently valid.
@@ -74,7 +80,11 @@ impl ClientCaStore {
         bootstrap: &[CertificateDer<'_>],
     ) -> Result<(), CertificateIdentityError> {
         let has_both = !(devices.is_empty() || bootstrap.is_empty());
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(devices.iter().cloned());
+        roots.add_parsable_certificates(bootstrap.iter().cloned());
         let trusted = TrustedCas {
+            verifier: umbel_pki::client_verifier(Arc::new(roots), false).ok(),
             devices: Issuers::from_certificates(devices)?.with_signature_check(has_both),
             bootstrap: Issuers::from_certificates(bootstrap)?.with_signature_check(has_both),
             certificates: dedup_certificates(devices),
@@ -91,6 +101,17 @@ impl ClientCaStore {
     /// Returns `true` if `certificate` is a trusted device CA.
     pub fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
         self.0.read().certificates.contains(certificate)
+    }
+
+    /// Verifies the signatures of a chain, as a TLS handshake would.
+    pub(super) fn verifies(&self, chain: &[CertificateDer<'_>], now: Timestamp) -> bool {
+        let verifier = self.0.read().verifier.clone();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
+        verifier
+            .zip(chain.split_first())
+            .is_some_and(|(verifier, (leaf, above))| {
+                verifier.verify_client_cert(leaf, above, now).is_ok()
+            })
     }
 
     /// Validates a chain, leaf first, that rustls verified in this or an earlier handshake. The

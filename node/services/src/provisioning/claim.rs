@@ -62,6 +62,7 @@ impl ProvisioningService {
             .issuer
             .access
             .requires_device_certificates(&asker.listener)
+            || asker.principal.parse::<CertificateId>().is_err()
         {
             let why = "only a bootstrap certificate can provision a device here: add its CA with \
                        `umbel ca import NAME --bootstrap`";
@@ -166,8 +167,12 @@ impl ProvisioningService {
 
     /// Returns the renewal if the client connected with a device certificate.
     async fn renewal(&self, asker: &Requester) -> Result<Option<Renewal>, ProvisioningError> {
-        // The IDs of bootstrap clients are never valid device IDs.
-        let (Some(device), Ok(id)) = (asker.client.as_device(), asker.principal.parse()) else {
+        // An app chooses its client ID, so that ID proves nothing.
+        let device = asker
+            .client
+            .as_device()
+            .filter(|_| asker.kind == umbel_core::device::Kind::Device);
+        let (Some(device), Ok(id)) = (device, asker.principal.parse()) else {
             return Ok(None);
         };
         let replaces = self.issuer.predecessor_by_id(id, &device).await?;

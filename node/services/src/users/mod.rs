@@ -63,6 +63,8 @@ pub use self::{
     settings::{OidcSettings, UserSettings},
 };
 
+pub(crate) use self::oidc::signature::verify_jwt;
+
 /// Principal name of local callers.
 const LOCAL_PRINCIPAL: &str = "local";
 

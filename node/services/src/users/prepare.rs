@@ -35,6 +35,9 @@ pub async fn prepare_change(
             Kind::Token => secret = generate_token_secret(records, &name, &mut said),
             Kind::Site
             | Kind::Sink
+            | Kind::Rule
+            | Kind::Artifact
+            | Kind::Authorizer
             | Kind::AlertRule
             | Kind::Channel
             | Kind::Silence

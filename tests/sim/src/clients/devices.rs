@@ -306,9 +306,7 @@ async fn record_missing_links<T>(
                 .edit(|events| events.missing_links.extend(missing));
             return result;
         }
-        result = time::timeout(Duration::from_millis(100), &mut connect)
-            .await
-            .ok();
+        result = timeout(Duration::from_millis(100), &mut connect).await.ok();
     }
 }
 

@@ -24,6 +24,7 @@ pub(super) fn connect(process: &Arc<Process>) -> Option<DuplexStream> {
         listener: ListenerId::new("mqtt"),
         transport: Transport::Tcp,
         certificates: None,
+        upgrade: None,
     };
     let socket = ServerSocket {
         stream,

@@ -52,7 +52,7 @@ export async function raw(method: string, path: string, options: RequestOptions 
     if (value != null && value !== '') url.searchParams.set(name, String(value));
   }
   // The browser sets a form's content type itself, including the boundary.
-  const form = options.body instanceof FormData ? options.body : undefined;
+  const form = options.body instanceof FormData || options.body instanceof Blob ? options.body : undefined;
   const isJson = options.body !== undefined && !form;
   const response = await send(
     new Request(url, {

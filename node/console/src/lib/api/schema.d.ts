@@ -354,6 +354,127 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/artifacts": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
+        get: operations["listArtifacts"];
+        put?: never;
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
+        post: operations["createArtifact"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/artifacts/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get a resource. */
+        get: operations["getArtifact"];
+        /** Create or replace a resource. */
+        put: operations["putArtifact"];
+        post?: never;
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
+        delete: operations["deleteArtifact"];
+        options?: never;
+        head?: never;
+        /** Update a resource with a JSON merge patch. */
+        patch: operations["patchArtifact"];
+        trace?: never;
+    };
+    "/api/v1/artifacts/{name}/content": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Upload a firmware file, and create its artifact.
+         * @description Succeeds once the file is on three nodes, or on all nodes of a smaller cluster. Idempotent.
+         */
+        put: operations["uploadArtifact"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/artifacts/{name}/download": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Download an artifact by a signed URL.
+         * @description Supports a single `Range`.
+         */
+        get: operations["downloadArtifact"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/artifacts/{name}/revisions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the stored revisions of a resource. */
+        get: operations["listArtifactRevisions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/artifacts/{name}/urls": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Create an expiring download URL for an artifact. */
+        post: operations["createArtifactUrl"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/audit": {
         parameters: {
             query?: never;
@@ -451,6 +572,70 @@ export interface paths {
         };
         /** List the stored revisions of a resource. */
         get: operations["listAuthorityRevisions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/authorizers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
+        get: operations["listAuthorizers"];
+        put?: never;
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
+        post: operations["createAuthorizer"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/authorizers/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get a resource. */
+        get: operations["getAuthorizer"];
+        /** Create or replace a resource. */
+        put: operations["putAuthorizer"];
+        post?: never;
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
+        delete: operations["deleteAuthorizer"];
+        options?: never;
+        head?: never;
+        /** Update a resource with a JSON merge patch. */
+        patch: operations["patchAuthorizer"];
+        trace?: never;
+    };
+    "/api/v1/authorizers/{name}/revisions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the stored revisions of a resource. */
+        get: operations["listAuthorizerRevisions"];
         put?: never;
         post?: never;
         delete?: never;
@@ -2272,6 +2457,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/imports/aws": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Import a batch from AWS.
+         * @description Needs all permissions on devices, shadows and clients. Items are stored concurrently. Idempotent.
+         */
+        post: operations["importFromAws"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/login": {
         parameters: {
             query?: never;
@@ -3024,6 +3229,107 @@ export interface paths {
         };
         /** Get the status of a rollout. */
         get: operations["getRolloutStatus"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/rule-statuses": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the counters of all rules. */
+        get: operations["listRuleStatuses"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/rule-tests": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Evaluate a rule on a sample message.
+         * @description No action runs.
+         */
+        post: operations["testRule"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/rules": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the resources of this kind.
+         * @description Sorted by name.
+         */
+        get: operations["listRules"];
+        put?: never;
+        /**
+         * Create a resource.
+         * @description Fails if the resource already exists.
+         */
+        post: operations["createRule"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/rules/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get a resource. */
+        get: operations["getRule"];
+        /** Create or replace a resource. */
+        put: operations["putRule"];
+        post?: never;
+        /**
+         * Delete a resource.
+         * @description Returns 409 and a list of `dependents` if the resource is in use.
+         */
+        delete: operations["deleteRule"];
+        options?: never;
+        head?: never;
+        /** Update a resource with a JSON merge patch. */
+        patch: operations["patchRule"];
+        trace?: never;
+    };
+    "/api/v1/rules/{name}/revisions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the stored revisions of a resource. */
+        get: operations["listRuleRevisions"];
         put?: never;
         post?: never;
         delete?: never;
@@ -4387,6 +4693,87 @@ export interface components {
             /** @description Rules that currently have incomplete data. */
             problems: components["schemas"]["RuleProblem"][];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        ArtifactDefinition: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["ArtifactSpec"];
+        };
+        /** @description A resource. */
+        ArtifactResource: {
+            /** @description When the resource was last changed. */
+            changed_at: components["schemas"]["Moment"];
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
+            changed_by: string;
+            /**
+             * Format: int64
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
+             */
+            device_count?: number | null;
+            hidden_by?: null | components["schemas"]["Place"];
+            /** @description The resource kind. */
+            kind: string;
+            last_used_at?: null | components["schemas"]["Moment"];
+            /** @description The name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
+             */
+            revision: number;
+            /** @description The definition of the resource. */
+            spec: components["schemas"]["ArtifactSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
+            token?: string | null;
+        };
+        /** @description A page of resources. */
+        ArtifactResources: {
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
+            configured?: components["schemas"]["FromFile"][];
+            /** @description The resources, sorted by name. */
+            items: components["schemas"]["ArtifactResource"][];
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
+            next?: string | null;
+        };
+        /** @description The stored revisions of a resource. */
+        ArtifactRevisions: {
+            /** @description The current revision and up to 10 older ones, newest first. */
+            items: components["schemas"]["ArtifactResource"][];
+        };
+        /** @description A firmware file. An upload creates it, and only its description can change. */
+        ArtifactSpec: {
+            /** @description A free-text description. */
+            description?: string;
+            /** @description The SHA-256 of the file, in hexadecimal. */
+            sha256: string;
+            /** @description A signature of the file, in Base64. Devices verify it. */
+            signature?: string;
+            /**
+             * Format: int64
+             * @description The size in bytes.
+             */
+            size: number;
+            /**
+             * @description The version that a device reports after the installation.
+             * @example 2.1.0
+             */
+            version: string;
+        };
+        /** @description A download URL that needs no other credentials. */
+        ArtifactUrl: {
+            /** @description The end of its validity. */
+            expires_at: components["schemas"]["Moment"];
+            /** @description The path and query, valid on the API of any node. */
+            path: string;
+        };
         /** @description Confirms that the event has an attachment with this name. */
         Attached: {
             /** @description The URL path of the attachment. */
@@ -4597,6 +4984,99 @@ export interface components {
              *     Without a template, an operator must activate each certificate.
              */
             template?: Record<string, unknown>;
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        AuthorizerDefinition: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["AuthorizerSpec"];
+        };
+        /** @description A resource. */
+        AuthorizerResource: {
+            /** @description When the resource was last changed. */
+            changed_at: components["schemas"]["Moment"];
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
+            changed_by: string;
+            /**
+             * Format: int64
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
+             */
+            device_count?: number | null;
+            hidden_by?: null | components["schemas"]["Place"];
+            /** @description The resource kind. */
+            kind: string;
+            last_used_at?: null | components["schemas"]["Moment"];
+            /** @description The name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
+             */
+            revision: number;
+            /** @description The definition of the resource. */
+            spec: components["schemas"]["AuthorizerSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
+            token?: string | null;
+        };
+        /** @description A page of resources. */
+        AuthorizerResources: {
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
+            configured?: components["schemas"]["FromFile"][];
+            /** @description The resources, sorted by name. */
+            items: components["schemas"]["AuthorizerResource"][];
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
+            next?: string | null;
+        };
+        /** @description The stored revisions of a resource. */
+        AuthorizerRevisions: {
+            /** @description The current revision and up to 10 older ones, newest first. */
+            items: components["schemas"]["AuthorizerResource"][];
+        };
+        /** @description An external service that authenticates clients. */
+        AuthorizerSpec: {
+            /** @description The required `aud` claim. */
+            audience?: string;
+            /** @description The `Authorization` header of each request. */
+            authorization?: string;
+            /**
+             * CA certificates
+             * @description CA certificates (PEM) that verify the service. Default: the CAs of the system.
+             */
+            ca?: string;
+            /** @description How long a node reuses a decision or a key set, from `0s` to `1h`. Default: `1m`. */
+            cache_for?: string;
+            /** @description `apps` (default), or `devices` if the service checks that the client ID belongs to the client. */
+            clients?: string;
+            /** @description A free-text description. */
+            description?: string;
+            /** @description Reject all clients. */
+            disabled?: boolean;
+            /** @description The required `iss` claim. */
+            issuer?: string;
+            /** @description The policy of a client whose response or token has no `acl`. */
+            policy?: string;
+            /** @description RSA public keys (PEM). If set, one of them must have signed the token. */
+            signing_keys?: string[];
+            /** @description The name of the parameter that holds the client's token. */
+            token_key?: string;
+            /**
+             * @description The dialect: `aws` (custom authorizer), `http` (as in EMQX) or `jwt`.
+             * @example http
+             */
+            type: string;
+            /**
+             * @description The HTTPS address of the service. For `jwt`, the address of the key set (JWKS).
+             * @example https://auth.example.com/mqtt
+             */
+            url: string;
         };
         /** @description All built-in policies. */
         BuiltInPolicies: {
@@ -6224,6 +6704,19 @@ export interface components {
              */
             value?: number | null;
         };
+        /** @description Things, shadows and certificates from AWS. */
+        ImportBatch: {
+            /**
+             * @description Each item has one field: `thing` (with `name`, `type`, `attributes`, `groups`), `shadow` (with `thing`, `name`, `document`)
+             *     or `certificate` (with `pem`, `status`, `thing`, `policies`).
+             */
+            items: unknown[];
+        };
+        /** @description The result of a batch. */
+        ImportResult: {
+            /** @description For each item, `null` if it is stored, or the reason why it is not. */
+            errors: (string | null)[];
+        };
         /** @description The inventory that a device reports in its shadow `registration`. */
         Inventory: {
             /** @description The capabilities. Query field: `capability`. */
@@ -6466,6 +6959,14 @@ export interface components {
             /** @description The topic. */
             topic: string;
         };
+        /** @description The lifetime of a download URL. */
+        NewArtifactUrl: {
+            /**
+             * @description Up to `7d`. Default: `1h`.
+             * @example 1h
+             */
+            expires_in?: string | null;
+        };
         /** @description A picture embedded in an event. */
         NewAttachment: {
             /** @description The content in Base64. */
@@ -6479,7 +6980,10 @@ export interface components {
         NewCertificate: {
             /** @description The device ID, if it differs from the common name. */
             device?: string | null;
-            /** @description The origin to record. Default: `api`. */
+            /**
+             * @description The origin to record. Default: `api`. With `registered`, listeners for registered certificates accept the certificate
+             *     without its CA, and only `device` names its device.
+             */
             origin?: string | null;
             /** @description The certificate as PEM. */
             pem: string;
@@ -7476,7 +7980,7 @@ export interface components {
         RolloutSpec: {
             /** @description Abort rules, each with `threshold`, `min_finished` and `failure`. */
             abort?: Record<string, unknown>[];
-            /** @description The action: one of `configuration`, `job`, `command`, `shadow`, `renew_certificate` or `edit`. */
+            /** @description The action: one of `configuration`, `job`, `firmware`, `command`, `shadow`, `renew_certificate` or `edit`. */
             action: Record<string, unknown>;
             /** @description Free-form data for tools. */
             annotations?: Record<string, unknown>;
@@ -7587,12 +8091,155 @@ export interface components {
              */
             updated: number;
         };
+        /** @description A destination for the results of a rule. */
+        RuleAction: {
+            /** @description The action as the AWS API received it. It has no effect. */
+            aws?: Record<string, unknown>;
+            /**
+             * Format: int32
+             * @description The quality of service. Default: 0.
+             */
+            qos?: number;
+            /** @description The name of the sink. */
+            sink?: string;
+            /** @description The topic, with `${expression}` placeholders. For a sink, the default is the topic of the message. */
+            topic?: string;
+            /**
+             * @description `republish` or `sink`.
+             * @example republish
+             */
+            type: string;
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        RuleDefinition: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["RuleSpec"];
+        };
         /** @description The reason why a rule has incomplete data. */
         RuleProblem: {
             /** @description The reason. */
             detail: string;
             /** @description The rule name. */
             rule: string;
+        };
+        /** @description A resource. */
+        RuleResource: {
+            /** @description When the resource was last changed. */
+            changed_at: components["schemas"]["Moment"];
+            /**
+             * @description The author of the last change. `local` is a program on a node's machine that did not have to
+             *     authenticate.
+             */
+            changed_by: string;
+            /**
+             * Format: int64
+             * @description For a site: the number of its devices. For a rollout with `dry_run`: the number of targets. Omitted while a shard owner is
+             *     unreachable.
+             */
+            device_count?: number | null;
+            hidden_by?: null | components["schemas"]["Place"];
+            /** @description The resource kind. */
+            kind: string;
+            last_used_at?: null | components["schemas"]["Moment"];
+            /** @description The name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The revision of the last change, also the `ETag`. All resources share one increasing sequence.
+             */
+            revision: number;
+            /** @description The definition of the resource. */
+            spec: components["schemas"]["RuleSpec"];
+            status?: null | components["schemas"]["SinkStatus"];
+            /** @description The secret of an API token. Returned only once, in the response that creates it. */
+            token?: string | null;
+        };
+        /** @description A page of resources. */
+        RuleResources: {
+            /** @description The users or policies defined in the configuration of the responding node. Only on the first page. */
+            configured?: components["schemas"]["FromFile"][];
+            /** @description The resources, sorted by name. */
+            items: components["schemas"]["RuleResource"][];
+            /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
+            next?: string | null;
+        };
+        /** @description The stored revisions of a resource. */
+        RuleRevisions: {
+            /** @description The current revision and up to 10 older ones, newest first. */
+            items: components["schemas"]["RuleResource"][];
+        };
+        /** @description A SQL statement that filters and reshapes messages, and the actions for its results. */
+        RuleSpec: {
+            /** @description Each action receives the result. */
+            actions?: components["schemas"]["RuleAction"][];
+            /** @description A free-text description. */
+            description?: string;
+            /** @description Do not run the rule. */
+            disabled?: boolean;
+            /** @description Receives a description of each failure. */
+            error_action?: components["schemas"]["RuleAction"];
+            /**
+             * SQL
+             * @description The statement, in the SQL of AWS (version 2016-03-23).
+             * @example SELECT topic(2) AS device, temperature FROM 'plant/+/climate' WHERE temperature > 30
+             */
+            sql: string;
+        };
+        /** @description The counters of a rule, since the start of each node. */
+        RuleStatus: {
+            /**
+             * Format: int64
+             * @description Failed statements and actions.
+             */
+            failures: number;
+            /** @description The cause of the last failure. */
+            last_failure?: string | null;
+            last_failure_at?: null | components["schemas"]["Moment"];
+            /**
+             * Format: int64
+             * @description Messages that also passed the `WHERE` clause.
+             */
+            matches: number;
+            /**
+             * Format: int64
+             * @description Messages whose topic matched.
+             */
+            messages: number;
+            /** @description The name of the rule. */
+            name: string;
+        };
+        /** @description The counters of all rules. */
+        RuleStatuses: {
+            /** @description Sorted by name. */
+            items: components["schemas"]["RuleStatus"][];
+            /** @description Nodes that did not respond. Their counts are missing. */
+            missing_nodes: number[];
+        };
+        /** @description A rule and a sample message. */
+        RuleTest: {
+            /** @description The value of `clientid()`. */
+            client_id?: string | null;
+            /** @description The payload as text. */
+            payload?: string | null;
+            /** @description A binary payload, instead of `payload`. */
+            payload_base64?: string | null;
+            /** @description The rule. It need not be stored. */
+            spec: components["schemas"]["RuleSpec"];
+            /** @description The topic of the message. */
+            topic: string;
+        };
+        /** @description The result of a rule for one message. */
+        RuleTestResult: {
+            /** @description The destination of each action, or the reason why there is no result. */
+            details: string[];
+            /** @description The topic filter of the `FROM` clause. */
+            filter?: string | null;
+            /** @description The payload that the actions would receive, or `null` if they would not run. */
+            result?: string | null;
         };
         /** @description An MQTT session. */
         Session: {
@@ -10216,6 +10863,373 @@ export interface operations {
             };
         };
     };
+    listArtifacts: {
+        parameters: {
+            query?: {
+                /** @description Maximum number of items to return. */
+                limit?: number;
+                /** @description The `next` value of the previous page, unchanged. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of resources */
+            200: {
+                headers: {
+                    /** @description The next page, `rel="next"` */
+                    Link?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactResources"];
+                };
+            };
+        };
+    };
+    createArtifact: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ArtifactDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was created */
+            201: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    /** @description The URL path */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactResource"];
+                };
+            };
+        };
+    };
+    getArtifact: {
+        parameters: {
+            query?: never;
+            header?: {
+                /**
+                 * @description Return the content only if its entity tag differs from this one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The resource */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactResource"];
+                };
+            };
+            /** @description Not modified */
+            304: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    putArtifact: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+                /**
+                 * @description Return the content only if its entity tag differs from this one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ArtifactDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was updated, or was already up to date */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactResource"];
+                };
+            };
+            /** @description The resource was created */
+            201: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactResource"];
+                };
+            };
+        };
+    };
+    deleteArtifact: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Deleted */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patchArtifact: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/merge-patch+json": components["schemas"]["ArtifactDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was updated */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactResource"];
+                };
+            };
+        };
+    };
+    uploadArtifact: {
+        parameters: {
+            query: {
+                /** @description The version that a device reports after the installation. */
+                version: string;
+                /** @description The SHA-256 of the file, in hexadecimal. */
+                sha256: string;
+                /** @description A signature of the file, in Base64. */
+                signature?: string;
+                /** @description A free-text description. */
+                description?: string;
+            };
+            header?: never;
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/octet-stream": components["schemas"]["FileContent"];
+            };
+        };
+        responses: {
+            /** @description The artifact is stored */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactSpec"];
+                };
+            };
+        };
+    };
+    downloadArtifact: {
+        parameters: {
+            query?: {
+                /** @description The end of the URL's validity, as Unix time. */
+                expires?: string;
+                /** @description The signature of the URL. */
+                signature?: string;
+            };
+            header?: never;
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The file */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/octet-stream": components["schemas"]["FileContent"];
+                };
+            };
+            /** @description The requested range */
+            206: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/octet-stream": components["schemas"]["FileContent"];
+                };
+            };
+        };
+    };
+    listArtifactRevisions: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The revisions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactRevisions"];
+                };
+            };
+        };
+    };
+    createArtifactUrl: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewArtifactUrl"];
+            };
+        };
+        responses: {
+            /** @description The URL */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactUrl"];
+                };
+            };
+        };
+    };
     listAudit: {
         parameters: {
             query?: {
@@ -10539,6 +11553,264 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["AuthorityRevisions"];
+                };
+            };
+        };
+    };
+    listAuthorizers: {
+        parameters: {
+            query?: {
+                /** @description Maximum number of items to return. */
+                limit?: number;
+                /** @description The `next` value of the previous page, unchanged. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of resources */
+            200: {
+                headers: {
+                    /** @description The next page, `rel="next"` */
+                    Link?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AuthorizerResources"];
+                };
+            };
+        };
+    };
+    createAuthorizer: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["AuthorizerDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was created */
+            201: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    /** @description The URL path */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AuthorizerResource"];
+                };
+            };
+        };
+    };
+    getAuthorizer: {
+        parameters: {
+            query?: never;
+            header?: {
+                /**
+                 * @description Return the content only if its entity tag differs from this one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The resource */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AuthorizerResource"];
+                };
+            };
+            /** @description Not modified */
+            304: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    putAuthorizer: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+                /**
+                 * @description Return the content only if its entity tag differs from this one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["AuthorizerDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was updated, or was already up to date */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AuthorizerResource"];
+                };
+            };
+            /** @description The resource was created */
+            201: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AuthorizerResource"];
+                };
+            };
+        };
+    };
+    deleteAuthorizer: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Deleted */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patchAuthorizer: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/merge-patch+json": components["schemas"]["AuthorizerDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was updated */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AuthorizerResource"];
+                };
+            };
+        };
+    };
+    listAuthorizerRevisions: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The revisions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AuthorizerRevisions"];
                 };
             };
         };
@@ -14947,6 +16219,30 @@ export interface operations {
             };
         };
     };
+    importFromAws: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ImportBatch"];
+            };
+        };
+        responses: {
+            /** @description The result of each item */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ImportResult"];
+                };
+            };
+        };
+    };
     getLoginMethods: {
         parameters: {
             query?: never;
@@ -16740,6 +18036,308 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["RolloutStatus"];
+                };
+            };
+        };
+    };
+    listRuleStatuses: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The counters */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleStatuses"];
+                };
+            };
+        };
+    };
+    testRule: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RuleTest"];
+            };
+        };
+        responses: {
+            /** @description The result */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleTestResult"];
+                };
+            };
+        };
+    };
+    listRules: {
+        parameters: {
+            query?: {
+                /** @description Maximum number of items to return. */
+                limit?: number;
+                /** @description The `next` value of the previous page, unchanged. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of resources */
+            200: {
+                headers: {
+                    /** @description The next page, `rel="next"` */
+                    Link?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleResources"];
+                };
+            };
+        };
+    };
+    createRule: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RuleDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was created */
+            201: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    /** @description The URL path */
+                    Location?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleResource"];
+                };
+            };
+        };
+    };
+    getRule: {
+        parameters: {
+            query?: never;
+            header?: {
+                /**
+                 * @description Return the content only if its entity tag differs from this one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The resource */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleResource"];
+                };
+            };
+            /** @description Not modified */
+            304: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    putRule: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+                /**
+                 * @description Return the content only if its entity tag differs from this one.
+                 * @example "1"
+                 */
+                "If-None-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RuleDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was updated, or was already up to date */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleResource"];
+                };
+            };
+            /** @description The resource was created */
+            201: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleResource"];
+                };
+            };
+        };
+    };
+    deleteRule: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+                /** @description Delete the resource even if resources, devices or certificates depend on it. */
+                force?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Deleted */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patchRule: {
+        parameters: {
+            query?: {
+                /** @description Return the response without changing anything. */
+                dry_run?: boolean;
+            };
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/merge-patch+json": components["schemas"]["RuleDefinition"];
+            };
+        };
+        responses: {
+            /** @description The resource was updated */
+            200: {
+                headers: {
+                    /** @description The revision */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleResource"];
+                };
+            };
+        };
+    };
+    listRuleRevisions: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The name.
+                 * @example hq
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The revisions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RuleRevisions"];
                 };
             };
         };

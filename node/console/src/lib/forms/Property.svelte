@@ -46,7 +46,7 @@
     <p {id} class={error ? 'bad toned' : 'muted'}><Description text={error ?? hint} /></p>
   </div>
 {:else}
-  <div class={{ wide: format === 'pem' || format === 'query' }}>
+  <div class={{ wide: format === 'pem' || format === 'query' || format === 'sql' }}>
     <Field {label} {hint} {error} required={isRequired}>
       {#if schema['x-secret']}
         <Secret

@@ -25,7 +25,7 @@
   const text = $derived(textOf(value));
   const choices = $derived(schema.type === 'boolean' ? ['true', 'false'] : choicesOf(schema));
   const fallback = $derived(textOf(schema.default));
-  const isMultiline = untrack(() => format === 'pem' || text.includes('\n'));
+  const isMultiline = untrack(() => format === 'pem' || format === 'sql' || text.includes('\n'));
   const shared = $derived({ 'aria-label': label, 'aria-required': required });
   // The input keeps its own text, because a time is incomplete while the user types it.
   const time = untrack(() => (format === 'date-time' && text ? clock.format(text).slice(0, 16).replace(' ', 'T') : ''));

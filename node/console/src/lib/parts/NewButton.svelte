@@ -3,6 +3,7 @@
   import { session } from '../session.svelte';
   import { Button } from '../ui';
   import ResourceDialog from './ResourceDialog.svelte';
+  import UploadArtifact from './UploadArtifact.svelte';
 
   let { kinds }: { kinds: string } = $props();
   let isOpen = $state(false);
@@ -14,4 +15,5 @@
 {:else if session.may(kinds, 'write')}
   <Button small icon="plus" onclick={() => (isOpen = true)}>New {nounOf(kinds)}</Button>
 {/if}
-{#if isOpen}<ResourceDialog {kinds} onclose={() => (isOpen = false)} />{/if}
+{#if isOpen && kinds === 'artifacts'}<UploadArtifact onclose={() => (isOpen = false)} />
+{:else if isOpen}<ResourceDialog {kinds} onclose={() => (isOpen = false)} />{/if}

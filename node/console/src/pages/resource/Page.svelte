@@ -9,9 +9,12 @@
   import DeleteResource from '$lib/parts/DeleteResource.svelte';
   import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
   import { router } from '$lib/router.svelte';
+  import FirmwareVersions from '$lib/parts/FirmwareVersions.svelte';
+  import RuleCounters from '$lib/parts/RuleCounters.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Time } from '$lib/ui';
   import RuleState from './RuleState.svelte';
+  import RuleTest from './RuleTest.svelte';
   import SinkState from './SinkState.svelte';
   import ResourceTest from './ResourceTest.svelte';
 
@@ -74,6 +77,11 @@
                 <AlertPreview spec={resource.spec} />
               </Card>{/if}
           {/if}
+          {#if kinds === 'rules'}
+            {#if session.scope('rules') === '*'}<RuleCounters {name} />{/if}
+            <RuleTest spec={resource.spec} />
+          {/if}
+          {#if kinds === 'artifacts' && session.may('devices')}<FirmwareVersions artifact={name} />{/if}
           {#if kinds === 'sinks'}<SinkState {name} />{/if}
           {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || ((kinds === 'channels' || kinds === 'sinks') && mayWrite)}<ResourceTest
               {kinds}

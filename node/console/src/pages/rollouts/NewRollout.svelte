@@ -23,6 +23,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
     command: 'Send a command',
     shadow: 'Set desired state',
     job: 'Run a job',
+    firmware: 'Install firmware',
     renew_certificate: 'Renew certificates',
   };
 
@@ -30,7 +31,10 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   const configurations = load(async (signal) =>
     session.may('configurations') ? catalog.all<ConfigurationSpec>('configurations', signal) : [],
   );
-  let what = $state<keyof typeof ACTIONS>('configuration');
+  const artifacts = load(async (signal) => (session.may('artifacts') ? catalog.all('artifacts', signal) : []));
+
+  let what = $state<keyof typeof ACTIONS>(router.param('artifact') ? 'firmware' : 'configuration');
+  let artifact = $state(router.param('artifact'));
   let query = $state(router.param('q'));
   let configuration = $state(router.param('configuration'));
   let version = $state(router.param('version'));
@@ -61,6 +65,8 @@ The form for a typical rollout. For schedules, rates and other gates, users save
         return contentError ? undefined : { desired: content };
       case 'job':
         return contentError ? undefined : { document: content };
+      case 'firmware':
+        return artifact ? { artifact } : undefined;
       case 'renew_certificate':
         return {};
     }
@@ -115,6 +121,12 @@ The form for a typical rollout. For schedules, rates and other gates, users save
       <Field label="Version">
         <select bind:value={version} required>
           {#each chosen ? versions(chosen.spec) : [] as one (one)}<option>{one}</option>{/each}
+        </select>
+      </Field>
+    {:else if what === 'firmware'}
+      <Field label="Artifact">
+        <select bind:value={artifact} required>
+          {#each artifacts.value ?? [] as { name } (name)}<option>{name}</option>{/each}
         </select>
       </Field>
     {:else if what === 'command'}

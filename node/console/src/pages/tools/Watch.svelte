@@ -5,7 +5,7 @@
   import { bytes, count, plural } from '$lib/format';
   import { router } from '$lib/router.svelte';
   import { Button, Card, Problem, Status } from '$lib/ui';
-  import { frames } from './sse';
+  import { frames } from '$lib/sse';
   import Payload from './Payload.svelte';
 
   type Message = Schemas['MqttMessage'] & { number: number };

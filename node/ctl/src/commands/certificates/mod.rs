@@ -77,6 +77,9 @@ pub enum CertificateCommand {
         /// Device ID, if it differs from the certificate's common name.
         #[arg(long)]
         device: Option<String>,
+        /// Trust the certificate by its fingerprint, on listeners for registered certificates. Only --device names its device.
+        #[arg(long)]
+        without_ca: bool,
     },
     /// Permanently revoke a certificate and close its connections. Takes effect on all nodes within a second. With `--device`,
     /// revoke all known certificates of the device.
@@ -187,11 +190,12 @@ pub(super) async fn run(
                 style.render(&client.get(&path, &[]).await?, certificate),
             ))
         },
-        CertificateCommand::Add { file, device } => {
-            let mut body = json!({ "pem": read_leaf_pem(&file)?, "origin": "ctl" });
-            if let (Some(device), Some(body)) = (device, body.as_object_mut()) {
-                body.insert("device".to_owned(), json!(device));
-            }
+        CertificateCommand::Add {
+            file,
+            device,
+            without_ca,
+        } => {
+            let body = registration(&file, device, without_ca)?;
             let known = post(client, &CERTIFICATES, body).await?;
             Ok(stdout_output(style.render(&known, certificate)))
         },
@@ -238,6 +242,18 @@ pub(super) async fn run(
             )))
         },
     }
+}
+
+fn registration(
+    file: &str,
+    device: Option<String>,
+    without_ca: bool,
+) -> Result<Value, CommandError> {
+    let mut body = json!({ "pem": read_leaf_pem(file)?, "origin": if without_ca { "registered" } else { "ctl" } });
+    if let (Some(device), Some(body)) = (device, body.as_object_mut()) {
+        body.insert("device".to_owned(), json!(device));
+    }
+    Ok(body)
 }
 
 /// Registers a newly issued certificate and returns its ID. Returns `None` if no server was

@@ -158,7 +158,7 @@ pub(crate) async fn put_ca(asker: &ClientArgs, name: &str, spec: &Value) -> Exit
     print_result("ca", done.await, style(asker.output))
 }
 
-fn style(output: Output) -> Style {
+pub(super) fn style(output: Output) -> Style {
     Style {
         output,
         ..Style::default()

@@ -13,9 +13,12 @@ use super::{
 };
 use crate::api::{
     alerts::model,
+    artifacts::ArtifactSpec,
+    authorizers::AuthorizerSpec,
     profiles::model::ProfileSpec,
     rollouts::model::{CommandSpec, RolloutSpec},
     routes::Schemas,
+    rules::RuleSpec,
     sinks::model::SinkSpec,
     streams::model::StreamSpec,
 };
@@ -44,6 +47,9 @@ pub(crate) fn spec(kind: Kind) -> Schemas {
         schemas
     }
     match kind {
+        Kind::Artifact => with_parts::<ArtifactSpec>(),
+        Kind::Authorizer => with_parts::<AuthorizerSpec>(),
+        Kind::Rule => with_parts::<RuleSpec>(),
         Kind::Site => with_parts::<SiteSpec>(),
         Kind::Sink => with_parts::<SinkSpec>(),
         Kind::AlertRule => with_parts::<model::AlertRuleSpec>(),

@@ -4,6 +4,7 @@ pub(super) mod crl;
 pub(super) mod device;
 mod model;
 pub(super) mod policies;
+mod problem;
 
 use axum::{
     Extension, Json,
@@ -12,15 +13,14 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
-use umbel_actors::CertificateError;
 use umbel_core::{
-    certificates::{Certificate, CertificateConflict, CertificateId, Filter, Status},
+    certificates::{Certificate, CertificateId, Filter, Status},
     ids::{DeviceId, Name},
     json::{Json as Value, JsonObject},
 };
 use umbel_services::{
     access::{Grantor, Principal, Scope},
-    certificates::{Refused, StatusChange},
+    certificates::StatusChange,
     time::Moment,
 };
 
@@ -31,7 +31,6 @@ use self::model::{
 use super::{
     Context,
     body::JsonBody,
-    catalog::problem,
     cluster::Plain,
     input::{Paging, Parameters, PathParams},
     openapi::problems::{ChangeErrors, CommonErrors, ResourceErrors},
@@ -209,7 +208,13 @@ pub(super) async fn register(
     JsonBody(wanted): JsonBody<NewCertificate>,
 ) -> Result<Response, Problem> {
     let certificates = &context.services.certificates;
-    let read = certificates.read(&wanted.pem)?;
+    let mut read = certificates.read(&wanted.pem)?;
+    read.origin = wanted.origin.unwrap_or_else(|| "api".to_owned());
+    let grantor = Grantor::new(&context.services, &caller.rights);
+    if read.is_trusted_without_ca() {
+        grantor.check_registration_without_ca()?;
+        read.device = None;
+    }
     let own = read.device.clone();
     let status = match &wanted.status {
         Some(word) => word
@@ -229,7 +234,6 @@ pub(super) async fn register(
     let wanted = Certificate {
         status,
         device,
-        origin: wanted.origin.unwrap_or_else(|| "api".to_owned()),
         ..read
     };
     let id = wanted.id;
@@ -247,7 +251,6 @@ pub(super) async fn register(
         let detail = "this certificate does not belong to a device in your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
-    let grantor = Grantor::new(&context.services, &caller.rights);
     grantor.check_common_name(&wanted.common_name)?;
     // A certificate that names its device authenticates that device without a record.
     let assigned = wanted
@@ -477,24 +480,4 @@ fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
         ends_before: time("ends_before", query.ends_before.as_deref())?,
         policy: policy.map_err(|why| malformed("policy", &why))?,
     })
-}
-
-impl From<Refused> for Problem {
-    fn from(refused: Refused) -> Self {
-        match refused {
-            Refused::Certificate(CertificateError::Refused(why)) => why.into(),
-            Refused::Certificate(CertificateError::Conflict(why)) => {
-                let kind = match why {
-                    CertificateConflict::TooLarge(_) => Kind::TooLarge,
-                    CertificateConflict::Revision { .. }
-                    | CertificateConflict::Status { .. }
-                    | CertificateConflict::Active => Kind::Conflict,
-                };
-                Self::new(kind).with_detail(why.to_string())
-            },
-            Refused::List(why) => problem(why, &umbel_core::catalog::Conditions::default()),
-            Refused::NotFound(why) => Self::new(Kind::NotFound).with_detail(why),
-            Refused::Malformed(why) => Self::invalid("#/pem", "malformed", why),
-        }
-    }
 }

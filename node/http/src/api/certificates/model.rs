@@ -96,7 +96,8 @@ pub(crate) struct NewCertificate {
     #[serde(default)]
     #[schema(required = false)]
     pub device: Option<String>,
-    /// The origin to record. Default: `api`.
+    /// The origin to record. Default: `api`. With `registered`, listeners for registered certificates accept the certificate
+    /// without its CA, and only `device` names its device.
     #[serde(default)]
     #[schema(required = false, max_length = 64)]
     pub origin: Option<String>,

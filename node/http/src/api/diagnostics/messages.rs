@@ -4,7 +4,7 @@
 //! with a device scope is limited to those devices' topics. `$aws` topics expose shadows and jobs,
 //! so they also need those permissions.
 
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
     Extension,
@@ -21,13 +21,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 use umbel_actors::Refused;
 use umbel_core::{
-    access::{Area, Verb},
-    catalog::Catalog,
+    access::Verb,
     json::Json as Value,
     message::{Message, Qos},
-    policy::{self, Action, Policy, client_may_publish},
-    streams::Author,
-    topic::{Filter, Limits, device_scope},
+    policy::client_may_publish,
+    topic::{Filter, Limits},
 };
 use umbel_mqtt::broker::{
     PublishError,
@@ -35,7 +33,10 @@ use umbel_mqtt::broker::{
 };
 use umbel_services::{
     Services,
-    access::{AuthMethod, Caller, Principal, Scope},
+    access::{
+        AuthMethod, Principal, Scope,
+        topics::{authorize_topics, scoped_author},
+    },
     time::Moment,
 };
 use utoipa::ToSchema;
@@ -44,7 +45,6 @@ use super::{
     super::{
         Context,
         body::JsonBody,
-        catalog::read,
         input::{Paging, Parameters},
     },
     Payload,
@@ -123,44 +123,6 @@ impl MqttMessage {
     }
 }
 
-/// Checks that the caller may read or write all topics of a filter.
-pub(super) async fn authorize_topics(
-    services: &Services,
-    who: &Principal,
-    topics: &str,
-    verb: Verb,
-) -> Result<(), Problem> {
-    let mut needs = vec![(Area::Clients, Verb::Write)];
-    if topics.starts_with("$aws") {
-        needs.extend([(Area::Shadows, verb), (Area::Devices, verb)]);
-        if verb == Verb::Write && topics.ends_with("/delete") {
-            needs.push((Area::Shadows, Verb::Delete));
-        }
-    }
-    for (area, verb) in needs {
-        let scope = Scope(who.rights.scope(area, verb));
-        let device = match device_scope(topics).filter(|_| scope.is_partial()) {
-            Some(id) => services.devices.get(&id).await?,
-            None => None,
-        };
-        if scope.is_unrestricted() || device.is_some_and(|device| scope.contains(&device)) {
-            continue;
-        }
-        let detail = if scope.is_partial() {
-            "your device scope allows only topics below `umbel/devices/ID` and `$aws/things/ID` of the devices in it".to_owned()
-        } else {
-            format!(
-                "{} has no permission to {} {}",
-                who.name,
-                verb.as_str(),
-                area.as_str()
-            )
-        };
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
-    Ok(())
-}
-
 /// Publish an MQTT message.
 #[umbel_macros::route(
     post,
@@ -216,7 +178,7 @@ pub(super) async fn publish(
             context.services.clock.shared(),
         )
     };
-    let published = match scoped_author(&context, &principal, &message).await? {
+    let published = match scoped_author(&context.services, &principal, &message).await? {
         Some(author) => context.services.clients.publish_as(message, &author).await,
         None => context.services.clients.publish(message).await,
     };
@@ -230,41 +192,6 @@ pub(super) async fn publish(
         PublishError::Unavailable => Refused::Unknown.into(),
     })?;
     Ok((StatusCode::NO_CONTENT, change).into_response())
-}
-
-/// For a caller with a device scope: the topic's device, with a policy for the other devices that the payload names.
-async fn scoped_author(
-    context: &Context,
-    principal: &Principal,
-    message: &Message,
-) -> Result<Option<Caller>, Problem> {
-    let scope = Scope(principal.rights.scope(Area::Clients, Verb::Write));
-    let Some(device) = device_scope(&message.topic).filter(|_| scope.is_partial()) else {
-        return Ok(None);
-    };
-    let streams = read(context, Catalog::streams);
-    let decoded = streams
-        .iter()
-        .filter_map(|stream| stream.decode_message(message, Author::Trusted));
-    let reports = decoded.flat_map(|decoded| decoded.reports);
-    let named: BTreeSet<_> = reports.map(|report| report.device).collect();
-    let (count, named) = (named.len(), Vec::from_iter(named));
-    let own = scope
-        .filter_items(&context.services, named, |id| id.as_str())
-        .await;
-    if own.len() < count {
-        let detail = "the message reports values of a device outside your device scope";
-        return Err(Problem::new(Kind::Forbidden).with_detail(detail));
-    }
-    let topics = own
-        .iter()
-        .map(|id| (Action::Publish, format!("umbel/devices/{id}/*")));
-    let context = policy::Context::new(device.clone().into());
-    Ok(Some(Caller {
-        device,
-        principal: principal.name.to_string(),
-        policy: Policy::granting(topics.collect()).compile(&context),
-    }))
 }
 
 /// Stream the messages that match a topic filter.

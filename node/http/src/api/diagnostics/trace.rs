@@ -14,6 +14,7 @@ use umbel_core::{
 use umbel_mqtt::broker::diagnostics::{
     self as broker, DiagnosticsRequest, DiagnosticsResponse, TRACES_MAX, TraceSettings,
 };
+use umbel_services::access::topics::authorize_topics;
 use umbel_services::{access::Principal, clients::Diagnosis, time::Moment};
 use utoipa::ToSchema;
 
@@ -24,7 +25,6 @@ use super::{
         input::{DevicePath, Parameters, PathParams},
     },
     Payload,
-    messages::authorize_topics,
 };
 use crate::{
     api::openapi::problems::{ChangeErrors, ResourceErrors},
@@ -252,7 +252,7 @@ async fn may_see_payloads(
     client: &ClientId,
 ) -> Result<(), Problem> {
     let topics = format!("$aws/things/{client}/#");
-    authorize_topics(&context.services, who, &topics, Verb::Read).await
+    Ok(authorize_topics(&context.services, who, &topics, Verb::Read).await?)
 }
 
 /// Returns the most recent trace. It counts as stopped if any node has stopped it.

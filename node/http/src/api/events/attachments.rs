@@ -46,7 +46,7 @@ pub(crate) struct AttachmentPath {
 #[derive(ToSchema)]
 #[schema(value_type = String, format = Binary)]
 #[expect(dead_code, reason = "describes a body")]
-struct FileContent(Vec<u8>);
+pub(crate) struct FileContent(Vec<u8>);
 
 /// Confirms that the event has an attachment with this name.
 #[derive(Serialize, ToSchema)]

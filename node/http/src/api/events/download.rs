@@ -10,7 +10,7 @@ use axum::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use umbel_core::events::Attachment;
-use umbel_media::MediaError;
+
 use umbel_services::events::EventService;
 
 use crate::problem::Problem;
@@ -36,7 +36,25 @@ pub(crate) async fn respond(
     attachment: &Attachment,
     request: &HeaderMap,
 ) -> Result<Response, Problem> {
-    let size = attachment.size;
+    let read = |range: Range<u64>| {
+        events
+            .chunks(
+                attachment.file,
+                attachment.offset + range.start,
+                range.end - range.start,
+            )
+            .map_err(Problem::from)
+            .boxed()
+    };
+    respond_with((attachment.size, &attachment.content_type), request, read).await
+}
+
+/// Responds with a file, or with its requested range.
+pub(crate) async fn respond_with(
+    (size, declared_type): (u64, &str),
+    request: &HeaderMap,
+    read: impl FnOnce(Range<u64>) -> stream::BoxStream<'static, Result<bytes::Bytes, Problem>>,
+) -> Result<Response, Problem> {
     let asked = request.get(header::RANGE);
     let asked = asked.and_then(|value| range(value.to_str().ok()?, size));
     let Range { start, end } = asked.clone().unwrap_or(0..size);
@@ -44,7 +62,7 @@ pub(crate) async fn respond(
         let whole = [(header::CONTENT_RANGE, format!("bytes */{size}"))];
         return Ok((StatusCode::RANGE_NOT_SATISFIABLE, whole).into_response());
     }
-    let chunks = events.chunks(attachment.file, attachment.offset + start, end - start);
+    let chunks = read(start..end);
     let mut chunks = Box::pin(chunks.fuse());
     let first = chunks.try_next().await?;
     let body = stream::iter(first.map(Ok)).chain(chunks).map_err(broken);
@@ -52,10 +70,10 @@ pub(crate) async fn respond(
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_LENGTH, (end - start).into());
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    let said = &attachment.content_type;
+
     let shown = INLINE_TYPES
         .iter()
-        .find(|shown| shown.eq_ignore_ascii_case(said));
+        .find(|shown| shown.eq_ignore_ascii_case(declared_type));
     let content_type = shown.copied().unwrap_or("application/octet-stream");
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     if shown.is_none() {
@@ -88,8 +106,8 @@ fn range(header: &str, size: u64) -> Option<Range<u64>> {
 }
 
 /// Converts an error in the middle of a body, which aborts the connection.
-fn broken(error: MediaError) -> io::Error {
-    io::Error::other(error)
+fn broken(error: Problem) -> io::Error {
+    io::Error::other(error.detail.unwrap_or_default())
 }
 
 #[cfg(test)]

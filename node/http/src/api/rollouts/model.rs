@@ -26,7 +26,7 @@ pub(crate) struct RolloutSpec {
     /// The target devices: `query`, `groups` or `devices`. `continuous` also includes devices that match later.
     #[schema(value_type = Object, example = json!({"query": "type:camera"}))]
     targets: Value,
-    /// The action: one of `configuration`, `job`, `command`, `shadow`, `renew_certificate` or `edit`.
+    /// The action: one of `configuration`, `job`, `firmware`, `command`, `shadow`, `renew_certificate` or `edit`.
     #[schema(value_type = Object, example = json!({"command": {"name": "reboot"}}))]
     action: Value,
     /// The stages. Each has a `size`, and a `gate` that is checked before it starts.

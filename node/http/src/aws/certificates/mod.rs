@@ -44,6 +44,7 @@ use crate::{audit::Change, problem::Problem};
 
 /// Recorded as the origin of these certificates.
 const CERTIFICATE_ORIGIN: &str = "aws";
+const WITHOUT_CA: &str = "/certificate/register-no-ca";
 /// Maximum CSR length that AWS accepts.
 const REQUEST_BYTES_MAX: usize = 4096;
 
@@ -55,7 +56,7 @@ pub(super) fn routes() -> Vec<Route> {
         POST "/certificates" => create_from_request, InHandler, ("certificate", "create");
         POST "/certificate/register" => register,
             Scoped(Certificates, Write), ("certificate", "create");
-        POST "/certificate/register-no-ca" => register,
+        POST WITHOUT_CA => register,
             Scoped(Certificates, Write), ("certificate", "create");
         GET "/certificates/{id}" => describe, Scoped(Certificates, Read);
         PUT "/certificates/{id}" => update, Scoped(Certificates, Write), ("certificate", "change");
@@ -137,10 +138,10 @@ struct RegisterCertificateRequest {
     status: Option<String>,
 }
 
-/// `RegisterCertificate` and `RegisterCertificateWithoutCA`. A trusted CA must have signed the
-/// certificate.
+/// `RegisterCertificate` and `RegisterCertificateWithoutCA`.
 async fn register(
     call: Call,
+    path: axum::extract::MatchedPath,
     Extension(scope): Extension<Scope>,
     parameters: Parameters,
     body: Bytes,
@@ -154,10 +155,22 @@ async fn register(
             format!("certificatePem: {refused}"),
         )
     })?;
-    if read.issuer.is_none() {
-        let why = "no CA that the listeners trust signed this certificate, so no device could connect with it: add its CA with `umbel ca import`, or to `tls.ca`";
+    let read = if read.issuer.is_some() {
+        Certificate {
+            origin: CERTIFICATE_ORIGIN.to_owned(),
+            ..read
+        }
+    } else if path.as_str() == WITHOUT_CA && call.services.identity.accepts_registered() {
+        call.grantor().check_registration_without_ca()?;
+        Certificate {
+            origin: Certificate::REGISTERED.to_owned(),
+            device: None,
+            ..read
+        }
+    } else {
+        let why = "no CA that the listeners trust signed this certificate, so no device could connect with it: add its CA with `umbel ca import`, or call RegisterCertificateWithoutCA on a node that has a listener with `identity = \"registered-certificate\"`";
         return Err(AwsError::new(Exception::CertificateValidation, why));
-    }
+    };
     let status = match &brought.status {
         Some(word) => parse_settable_status(word)?,
         None if parameters.flag("setAsActive")? => Status::Active,
@@ -175,11 +188,7 @@ async fn register(
         let why = "The certificate is already registered";
         return Err(AwsError::exists(why, name, arn));
     }
-    let wanted = Certificate {
-        status,
-        origin: CERTIFICATE_ORIGIN.to_owned(),
-        ..read
-    };
+    let wanted = Certificate { status, ..read };
     let kept = certificates.register(wanted).await.map_err(refused)?;
     let change = Change::created(&audit_fields(&kept));
     let made = json_response(json!({ "certificateArn": arn, "certificateId": name }));
@@ -287,7 +296,7 @@ async fn delete(
 /// cannot be detached.
 pub(super) fn attached(one: &Certificate) -> Option<&str> {
     let device = one.device.as_ref()?.as_str();
-    (device != one.common_name).then_some(device)
+    (device != one.common_name || one.is_trusted_without_ca()).then_some(device)
 }
 
 /// Returns a page and the `nextMarker`. Sorts by age only on request, because that scans all

@@ -2,32 +2,26 @@
 //! the control plane. The service name in the signature distinguishes them.
 
 use axum::{
-    Extension,
-    extract::{FromRequest, MatchedPath, Request, State},
+    extract::{FromRequest, Request},
     http::{Method, header},
-    middleware::Next,
     response::{IntoResponse, Response},
-    routing::MethodRouter,
 };
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
-use tower::ServiceExt as _;
+
 use umbel_core::{
     ids::DeviceId,
     policy::Action,
     rollouts::jobs::{self, JobTransport, NEXT, Operation},
 };
-use umbel_services::{Services, access::Caller};
+use umbel_mqtt::broker::extensions::Artifacts as _;
+use umbel_services::Services;
 
-use crate::{
-    aws::{
-        DataPlane,
-        error::{AwsError, Exception},
-        input::{self, Parameters, Segments},
-        signature::Signature,
-    },
-    server::Peer,
+use crate::aws::{
+    data::DataCaller,
+    error::{AwsError, Exception},
+    input::{self, Parameters, Segments},
 };
 
 /// Path of a thing's jobs.
@@ -99,41 +93,25 @@ impl JobsDataRequest {
         };
         let (asked, request) = jobs::parse(operation, None, &body);
         let device = self.thing.clone().into();
-        let reply = services
+        let mut reply = services
             .fleet
             .executions()?
             .request(&device, request?)
             .await??;
+        reply.document = reply
+            .document
+            .map(|text| services.cluster.0.artifacts.fill_urls(&text));
         let body = asked.accepted(&reply, JobTransport::Http, services.clock.wall());
         Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
     }
 }
 
 /// Handles all four operations for a caller with a client certificate.
-pub(crate) async fn by_certificate(
-    State(plane): State<DataPlane>,
-    Extension(caller): Extension<Caller>,
+pub(crate) async fn by_policy(
+    caller: DataCaller,
     asking: JobsDataRequest,
 ) -> Result<Response, AwsError> {
     let (_, action) = asking.operation()?;
-    caller.authorize(action, asking.thing.as_str())?;
-    asking.execute(&plane.services).await
-}
-
-/// Routes certificate-authenticated device requests to the data plane instead of the control plane.
-pub(crate) async fn divert(
-    State(devices): State<MethodRouter>,
-    path: MatchedPath,
-    request: Request,
-    next: Next,
-) -> Response {
-    let peer = request.extensions().get::<Peer>();
-    let is_of_device = [JOBS_PATH, JOB_PATH].contains(&path.as_str())
-        && peer.is_some_and(|peer| !peer.certificates.is_empty())
-        && !matches!(Signature::read(request.headers()), Ok(Some(signed)) if !signed.is_for_jobs_data);
-    if is_of_device {
-        devices.oneshot(request).await.into_response()
-    } else {
-        next.run(request).await
-    }
+    caller.authorize(action, asking.thing.as_str()).await?;
+    asking.execute(&caller.services).await
 }

@@ -20,7 +20,8 @@ use umbel_services::{access::visibility::is_visible, json::spec_fields};
 use super::{
     call::Call,
     catalog::{
-        AUTHORITIES, AwsResourceType, COMMANDS, GROUPS, JOBS, POLICIES, TEMPLATES, TYPES, value,
+        AUTHORITIES, AwsResourceType, COMMANDS, GROUPS, JOBS, POLICIES, RULES, TEMPLATES, TYPES,
+        value,
     },
     certificates::cas,
     error::AwsError,
@@ -43,8 +44,8 @@ pub(super) fn routes() -> Vec<Route> {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Tag {
-    key: String,
-    value: String,
+    pub(super) key: String,
+    pub(super) value: String,
 }
 
 /// Yields key-value pairs.
@@ -79,7 +80,7 @@ impl TagTarget {
         if word == "thing" {
             return input::thing(name).map(Self::Thing);
         }
-        let mut stored = [POLICIES, TEMPLATES, AUTHORITIES].into_iter();
+        let mut stored = [POLICIES, TEMPLATES, RULES, AUTHORITIES].into_iter();
         if let Some(sort) = stored.find(|sort| sort.word == word) {
             return Ok(Self::Stored(sort, name.to_owned()));
         }

@@ -118,6 +118,7 @@ impl TestNode {
     pub fn peer(&self, id: &str) -> Peer {
         let leaf = CertificateDer::from_pem_slice(self.certificate(id).as_bytes()).expect("PEM");
         Peer {
+            address: [127, 0, 0, 1].into(),
             certificates: Arc::from([leaf]),
         }
     }

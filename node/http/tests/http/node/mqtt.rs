@@ -124,6 +124,7 @@ impl TestNode {
             listener: ListenerId::new("mqtts"),
             transport: Transport::Tls,
             certificates: None,
+            upgrade: None,
         };
         let connected = self
             .services

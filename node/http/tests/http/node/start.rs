@@ -22,12 +22,14 @@ use umbel_mqtt::broker::{self, Broker};
 use umbel_pki::{CertificateAuthority, load_certificates};
 use umbel_services::{
     Dependencies, ServiceSettings, Services,
+    artifacts::ArtifactStore,
     certificates::revocations,
     cluster::{ClusterService, LocalNode, SnapshotReaders, UsageLog},
     events::{LocalMedia, MediaSettings},
     health::HealthProbes,
     history::LocalHistory,
     identity::{AccessControl, IdentitySettings},
+    rules::RuleEngine,
     sinks::{SinkRunner, SinkSettings},
     users::PasswordChecker,
 };
@@ -85,15 +87,11 @@ async fn start(policy: Policy) -> TestNode {
     let (media, sinks) = storage_settings(folder.path());
     let (media, media_tasks) =
         LocalMedia::start(media, (&fleet, SHARDS), &nodes, &clock).expect("media");
-    let sinks = SinkRunner::start(
-        &sinks,
-        (&catalog, &nodes),
-        &broker,
-        &clock,
-        watch::Sender::new(0),
-    )
-    .await;
+    let adopted = watch::Sender::new(0);
+    let sinks = SinkRunner::start(&sinks, (&catalog, &nodes), &broker, &clock, adopted).await;
     let local = LocalNode {
+        rules: RuleEngine::new(&broker, &sinks.sinks),
+        artifacts: ArtifactStore::new(folder.path(), &catalog, &broker, &clock),
         history: LocalHistory::start(None, folder.path(), fleet.local(), &clock)
             .expect("no history"),
         fleet: fleet.local().clone(),

@@ -42,6 +42,7 @@ impl Connections {
             RetryPolicy::Never
         };
         let Some((device, request)) = request else {
+            self.common.extensions.stream_file(&message);
             let executed = self.handle_execution_message(&message);
             let routed = self.routing.route_from(message, attempt, patience);
             return match executed {

@@ -64,6 +64,7 @@ impl Broker {
             listener: ListenerId::new("api"),
             transport: Transport::Tcp,
             certificates: None,
+            upgrade: None,
         };
         let opened = self.connect(connect(name), identity, peer).await;
         let (session, _) = opened.map_err(|refused| refused.reason)?;

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use umbel_actors::{Committed, Refused, Writes};
 use umbel_core::{
     message::{Message, Qos},
-    streams::Author,
+    streams::{Author, parse_basic_ingest},
 };
 
 use super::Routing;
 use crate::broker::{
+    extensions::RuleEffects,
     retry::RetryPolicy,
     ticket::{Outcome, Pending, Ticket, start},
 };
@@ -33,8 +34,35 @@ pub(crate) struct Tapped {
 
 impl Routing {
     /// Routes a message of the cluster, or a will.
-    pub(crate) fn route(self: &Arc<Self>, message: Message, patience: RetryPolicy) -> Pending {
+    pub(crate) fn route(self: &Arc<Self>, mut message: Message, patience: RetryPolicy) -> Pending {
+        self.common.extensions.fill_notification(&mut message);
         self.route_from(message, Attempt::Only(Author::Unverified), patience)
+    }
+
+    fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
+        let rules = self
+            .common
+            .extensions
+            .rules
+            .get()
+            .filter(|rules| !rules.is_empty());
+        let Some(RuleEffects { is_consumed, done }) =
+            rules.and_then(|rules| Arc::clone(rules).apply(message))
+        else {
+            return;
+        };
+        let done = start(Box::pin(async {
+            if done.await {
+                Outcome::Done
+            } else {
+                Outcome::Unavailable
+            }
+        }));
+        tapped.is_taken = true;
+        tapped.is_consumed |= is_consumed;
+        if message.qos > Qos::AtMostOnce && !matches!(author, Author::Unverified) {
+            tapped.stored = std::mem::replace(&mut tapped.stored, NOTHING).and(done);
+        }
     }
 
     /// Completes when the message is in history and spools, a profile's result is committed, and
@@ -60,11 +88,18 @@ impl Routing {
         } else {
             let outcome = fleet.tap(&message, author);
             let writes = Some(outcome.writes).filter(|_| is_awaited);
-            let tapped = Tapped {
+            let mut tapped = Tapped {
                 stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
                 is_taken: outcome.is_taken,
                 is_consumed: outcome.is_consumed,
             };
+            self.apply_rules(&message, author, &mut tapped);
+            if parse_basic_ingest(&message.topic).is_some()
+                && !std::mem::replace(&mut tapped.is_taken, true)
+            {
+                // As on AWS, clients cannot discover which rules exist.
+                metrics::counter!(umbel_actors::metrics::STREAM_UNKNOWN_RULE).increment(1);
+            }
             (tapped, outcome.committed)
         };
         if let Some(memo) = memo {

@@ -24,6 +24,7 @@ fn peer() -> Peer {
         listener: ListenerId::new("test"),
         transport: Transport::Tcp,
         certificates: None,
+        upgrade: None,
     }
 }
 

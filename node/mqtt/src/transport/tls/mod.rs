@@ -9,7 +9,7 @@ use rustls::{
     RootCertStore, ServerConfig,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer},
-    server::{Acceptor, WebPkiClientVerifier},
+    server::{Acceptor, ClientHello, WebPkiClientVerifier},
 };
 use thiserror::Error;
 use tokio::{
@@ -28,6 +28,9 @@ const ALPN_MQTT: [&[u8]; 2] = [b"x-amzn-mqtt-ca", b"mqtt"];
 /// ALPN name for WebSocket listeners.
 const ALPN_HTTP: [&[u8]; 1] = [b"http/1.1"];
 
+/// On a shared port, clients that offer one of these names present a certificate.
+const ALPN_WITH_CERTIFICATE: [&[u8]; 2] = [b"x-amzn-mqtt-ca", b"x-amzn-http-ca"];
+
 /// The client certificate requirement of a listener.
 #[derive(Clone, Debug)]
 pub enum ClientCertificates {
@@ -35,6 +38,8 @@ pub enum ClientCertificates {
     /// A certificate is optional, but must be valid if presented.
     Optional(Arc<RootCertStore>),
     Required(Arc<RootCertStore>),
+    /// A certificate is required, and the authenticator decides whether to trust it.
+    AnyIssuer(Arc<RootCertStore>),
 }
 
 /// The protocol inside TLS.
@@ -43,6 +48,10 @@ pub enum ApplicationProtocol {
     Mqtt,
     /// HTTP with an upgrade to WebSocket.
     WebSocket,
+    /// MQTT or HTTPS on a shared port.
+    SharedWithCertificate,
+    /// MQTT, WebSocket or HTTPS on a shared port.
+    SharedWithoutCertificate,
 }
 
 #[derive(Debug, Error)]
@@ -71,11 +80,14 @@ pub fn server_config(
         ClientCertificates::None => Ok(WebPkiClientVerifier::no_client_auth()),
         ClientCertificates::Optional(roots) => umbel_pki::client_verifier(roots, true),
         ClientCertificates::Required(roots) => umbel_pki::client_verifier(roots, false),
+        ClientCertificates::AnyIssuer(roots) => umbel_pki::any_issuer_verifier(roots, false),
     };
     let verifier = verifier.map_err(TlsConfigError::ClientAuthorities)?;
     let names: &[&[u8]] = match inside {
         ApplicationProtocol::Mqtt => &ALPN_MQTT,
         ApplicationProtocol::WebSocket => &ALPN_HTTP,
+        ApplicationProtocol::SharedWithCertificate => &ALPN_WITH_CERTIFICATE,
+        ApplicationProtocol::SharedWithoutCertificate => &[b"mqtt", b"http/1.1"],
     };
     ServerTls::new(move |provider| {
         let mut config = ServerConfig::builder_with_provider(provider)
@@ -100,16 +112,47 @@ const PAYLOAD_BYTES_MAX: usize = 16_384;
 
 /// A listener's reloadable TLS configuration. Open connections keep their original one.
 #[derive(Clone)]
-pub struct TlsHandle(Arc<ArcSwap<ServerTls>>);
+pub struct TlsHandle {
+    config: Arc<ArcSwap<ServerTls>>,
+    with_certificate: Option<Arc<ArcSwap<ServerTls>>>,
+}
 
 impl TlsHandle {
     pub fn new(config: Arc<ServerTls>) -> Self {
-        Self(Arc::new(ArcSwap::new(config)))
+        Self {
+            config: Arc::new(ArcSwap::new(config)),
+            with_certificate: None,
+        }
+    }
+
+    /// Uses `other` for clients whose ALPN name announces a certificate.
+    #[must_use]
+    pub fn shared_with(self, other: Self) -> Self {
+        Self {
+            with_certificate: Some(other.config),
+            ..self
+        }
+    }
+
+    fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let announces = || {
+            hello
+                .alpn()
+                .into_iter()
+                .flatten()
+                .any(|name| ALPN_WITH_CERTIFICATE.contains(&name))
+        };
+        self.with_certificate
+            .as_ref()
+            .filter(|_| announces())
+            .unwrap_or(&self.config)
+            .load()
+            .for_client(hello)
     }
 
     /// Uses `config` for all subsequent handshakes.
     pub fn replace(&self, config: Arc<ServerTls>) {
-        self.0.store(config);
+        self.config.store(config);
     }
 }
 
@@ -148,7 +191,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         let asked = record_size::parse_record_limit(&start.io.seen);
         let accepted = start.accepted;
         let start = StartHandshake::from_parts(accepted, stream);
-        let mut config = handle.0.load().for_client(&start.client_hello());
+        let mut config = handle.for_client(&start.client_hello());
         if let Some(payload) = asked.into_iter().chain(record_bytes_max).min() {
             Arc::make_mut(&mut config).max_fragment_size =
                 Some(payload.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);

@@ -25,7 +25,7 @@ pub(crate) use self::{
     frames::WebSocketEnd,
     stream::{WebSocketBytes, ended},
 };
-use crate::limits::Limits;
+use crate::{limits::Limits, peer::UpgradeRequest};
 
 /// Subprotocols, in our order of preference. The second is what clients of 3.1 ask for.
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
@@ -113,27 +113,38 @@ pub(crate) enum UpgradeError {
     Handshake(Box<tungstenite::Error>),
     #[error("websocket handshake timed out")]
     Timeout,
+    #[error("websocket upgrade rejected: {0}")]
+    Forbidden(String),
 }
 
-/// Handles an upgrade request. Also returns the client address that a reverse proxy reports.
+/// Handles an upgrade request that `check` accepts. Also returns the client address that a reverse proxy reports.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     origins: &Origins,
     limits: &Limits,
+    check: impl FnOnce(UpgradeRequest) -> Result<(), String> + Unpin,
 ) -> Result<(WebSocketBytes<S>, Option<IpAddr>), UpgradeError> {
     let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
-    let mut client = None;
+    let (mut client, mut rejection) = (None, None);
     #[expect(clippy::result_large_err, reason = "the library's signature")]
-    let judge = |request: &Request, response| {
+    let validate = |request: &Request, response| {
         client = forwarded::client(request.headers());
-        validate_upgrade(request, response, origins)
+        let response = validate_upgrade(request, response, origins)?;
+        rejection = check(UpgradeRequest(request.clone().into_parts().0)).err();
+        if rejection.is_some() {
+            return Err(error_response(StatusCode::FORBIDDEN));
+        }
+        Ok(response)
     };
-    let upgrade = accept_hdr_async_with_config(stream, judge, Some(config));
+    let upgrade = accept_hdr_async_with_config(stream, validate, Some(config));
     match timeout(limits.handshake_timeout, upgrade).await {
         // The library does not read past the upgrade request. From here on, frames are parsed as
         // they arrive.
         Ok(Ok(socket)) => Ok((WebSocketBytes::new(socket.into_inner()), client)),
-        Ok(Err(error)) => Err(UpgradeError::Handshake(Box::new(error))),
+        Ok(Err(error)) => Err(rejection.map_or_else(
+            || UpgradeError::Handshake(Box::new(error)),
+            UpgradeError::Forbidden,
+        )),
         Err(_) => Err(UpgradeError::Timeout),
     }
 }

@@ -4,11 +4,15 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use umbel_actors::responses;
-use umbel_core::{ids::ClientId, time::Timestamp};
+use umbel_core::{
+    ids::{ClientId, Name},
+    time::Timestamp,
+};
 use umbel_mqtt::broker::{ClientView, SubscriptionView, diagnostics};
 
 use super::requests;
 use crate::{
+    artifacts::replication::{FetchArtifact, ReadArtifact},
     backup::rpc::{BackupRequest, BackupResponse},
     certificates::policy_updates::ApplyPolicies,
     clients::rpc::{
@@ -31,6 +35,7 @@ use crate::{
         inherited::{InheritedRequest, InheritedResponse},
         service::QueryHistory,
     },
+    rules::{GetRuleStatuses, RuleStatus},
     sinks::rpc::{SinkRequest, SinkResponse},
 };
 
@@ -58,6 +63,9 @@ requests! {
         Handover(GetHandover) since V0_3,
         Inherited(InheritedRequest) since V0_3,
         Backup(BackupRequest) since V0_3,
+        RuleStatuses(GetRuleStatuses) since V0_3,
+        ReadArtifact(ReadArtifact) since V0_3,
+        FetchArtifact(FetchArtifact) since V0_3,
     }
 }
 
@@ -83,5 +91,7 @@ responses! {
         Handover(HandoverStatus),
         Inherited(InheritedResponse),
         Backup(BackupResponse),
+        RuleStatuses(Vec<(Name, RuleStatus)>),
+        Bytes(bytes::Bytes),
     }
 }

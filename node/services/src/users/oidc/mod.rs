@@ -7,7 +7,7 @@
 
 mod claims;
 mod client;
-mod signature;
+pub(super) mod signature;
 
 use std::time::Duration;
 

@@ -141,6 +141,18 @@ fn describe_error(error: &Error) -> String {
     why.to_owned()
 }
 
+/// Like [`verify_id_token`], for the token of an MQTT client.
+pub(crate) fn verify_jwt(
+    token: &str,
+    keys: &[Value],
+    issuer: &str,
+    audience: &str,
+) -> Option<Map<String, Value>> {
+    verify_id_token(token, keys, issuer, audience)
+        .inspect_err(|error| tracing::debug!(?error, "token rejected"))
+        .ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use axum::http::{HeaderValue, header, request::Parts};
+use http::{HeaderValue, header, request::Parts};
 
 /// The canonical request; `hash` is that of the body.
 pub(super) fn request(request: &Parts, signed: &[&str], hash: &str) -> String {
@@ -69,6 +69,16 @@ fn values(request: &Parts, name: &str) -> String {
             .to_owned();
     }
     values.join(",")
+}
+
+/// Encodes all but the unreserved characters of RFC 3986.
+pub fn percent_encode(text: &str) -> String {
+    encoded(text.as_bytes(), b"")
+}
+
+/// Decodes `%XX`, and leaves `+` as it is.
+pub fn percent_decode(text: &str) -> String {
+    String::from_utf8_lossy(&decoded(text)).into_owned()
 }
 
 fn encoded(bytes: &[u8], free: &[u8]) -> String {

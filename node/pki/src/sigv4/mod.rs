@@ -1,20 +1,26 @@
-//! Verification of AWS Signature Version 4 (HMAC-SHA256).
+//! AWS Signature Version 4 (HMAC-SHA256).
 //!
 //! AWS's crate only signs, and needs its own runtime. A server needs only the [`canonical`] request
 //! and five HMACs.
 
 mod canonical;
+mod presigned;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use axum::http::{HeaderMap, HeaderValue, header, request::Parts};
+use http::{HeaderMap, HeaderValue, header, request::Parts};
 use ring::{
     digest::{SHA256, digest},
     hmac::{self, HMAC_SHA256, Key, Tag},
 };
 use umbel_core::time::Timestamp;
+
+pub use self::{
+    canonical::{percent_decode, percent_encode},
+    presigned::PresignedUrl,
+};
 
 /// Prefix of the `Authorization` header.
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -29,13 +35,13 @@ const TRACE: &str = "x-amzn-trace-id";
 
 /// A parsed request signature.
 #[derive(Debug)]
-pub(super) struct Signature<'a> {
+pub struct Signature<'a> {
     /// The claimed access key ID.
-    pub(super) access_key: &'a str,
+    pub access_key: &'a str,
     /// The client's configured region. Umbel itself has none.
-    pub(super) region: &'a str,
+    pub region: &'a str,
     /// Set for the service `iot-jobs-data`, which shares paths with `iot`.
-    pub(super) is_for_jobs_data: bool,
+    pub is_for_jobs_data: bool,
     /// `20261224/eu-central-1/iot/aws4_request`.
     scope: &'a str,
     /// `20261224T170000Z`.
@@ -46,7 +52,7 @@ pub(super) struct Signature<'a> {
 
 /// A human-readable reason why a signature is invalid.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct SignatureError(pub(super) String);
+pub struct SignatureError(pub String);
 
 fn fault<T>(why: impl Into<String>) -> Result<T, SignatureError> {
     Err(SignatureError(why.into()))
@@ -54,7 +60,7 @@ fn fault<T>(why: impl Into<String>) -> Result<T, SignatureError> {
 
 impl<'a> Signature<'a> {
     /// Parses the signature. Returns `None` if the request has no version 4 signature.
-    pub(super) fn read(headers: &'a HeaderMap) -> Result<Option<Self>, SignatureError> {
+    pub fn read(headers: &'a HeaderMap) -> Result<Option<Self>, SignatureError> {
         let given = headers.get(header::AUTHORIZATION);
         let given = given.and_then(|given| given.to_str().ok());
         let Some(said) = given.and_then(|given| given.strip_prefix(ALGORITHM)) else {
@@ -96,8 +102,12 @@ impl<'a> Signature<'a> {
         }))
     }
 
+    pub fn is_for_data_plane(&self) -> bool {
+        self.is_for_jobs_data || self.scope.contains("/iotdata/")
+    }
+
     /// Checks the timestamp, and that the body and all required headers are signed.
-    pub(super) fn check(&self, request: &Parts, now: Timestamp) -> Result<(), SignatureError> {
+    pub fn check(&self, request: &Parts, now: Timestamp) -> Result<(), SignatureError> {
         let Some(signed_at) = time(self.date) else {
             return fault("X-Amz-Date must be like 20270131T120000Z");
         };
@@ -125,7 +135,7 @@ impl<'a> Signature<'a> {
     }
 
     /// Verifies the signature with `secret`, in constant time.
-    pub(super) fn verify(&self, secret: &str, request: &Parts, body: &[u8]) -> bool {
+    pub fn verify(&self, secret: &str, request: &Parts, body: &[u8]) -> bool {
         let text = canonical::request(request, &self.headers, &hex::encode(digest(&SHA256, body)));
         let text = self.string_to_sign(&text);
         hmac::verify(&self.key(secret), text.as_bytes(), &self.tag).is_ok()
@@ -143,6 +153,72 @@ impl<'a> Signature<'a> {
             let tag: Tag = hmac::sign(&key, part.as_bytes());
             Key::new(HMAC_SHA256, tag.as_ref())
         })
+    }
+}
+
+/// The credentials of a client. Does not implement `Debug`, because it holds secrets.
+pub struct AccessKey {
+    pub id: String,
+    pub secret: String,
+    pub session_token: Option<String>,
+}
+
+impl AccessKey {
+    /// Adds a signature of the host and all headers. Fails if the credentials cannot be sent in a header.
+    pub fn sign(
+        &self,
+        request: &mut Parts,
+        body: &[u8],
+        (region, service): (&str, &str),
+        now: Timestamp,
+    ) -> Result<(), header::InvalidHeaderValue> {
+        let date: String = now
+            .rfc3339()
+            .replace(['-', ':'], "")
+            .chars()
+            .take(15)
+            .chain(['Z'])
+            .collect();
+        let scope = format!("{date:.8}/{region}/{service}/aws4_request");
+        let host = request.uri.authority().map_or("", |host| host.as_str());
+        request.headers.insert(header::HOST, host.parse()?);
+        request.headers.insert(DATE, date.parse()?);
+        if let Some(token) = &self.session_token {
+            request
+                .headers
+                .insert("x-amz-security-token", token.parse()?);
+        }
+        let mut headers: Vec<_> = request
+            .headers
+            .keys()
+            .map(header::HeaderName::as_str)
+            .collect();
+        headers.sort_unstable();
+        let (names, text) = (
+            headers.join(";"),
+            canonical::request(request, &headers, &hex::encode(digest(&SHA256, body))),
+        );
+        let signature = Signature {
+            access_key: &self.id,
+            region,
+            is_for_jobs_data: false,
+            scope: &scope,
+            date: &date,
+            headers,
+            tag: Vec::new(),
+        };
+        let tag = hex::encode(hmac::sign(
+            &signature.key(&self.secret),
+            signature.string_to_sign(&text).as_bytes(),
+        ));
+        let value = format!(
+            "{ALGORITHM} Credential={}/{scope}, SignedHeaders={names}, Signature={tag}",
+            self.id
+        );
+        request
+            .headers
+            .insert(header::AUTHORIZATION, value.parse()?);
+        Ok(())
     }
 }
 

@@ -1,5 +1,5 @@
 use super::*;
-use axum::http::Request;
+use http::Request;
 
 const SECRET: &str = "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY";
 const DAY: &str = "20150830T123600Z";

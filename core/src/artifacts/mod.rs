@@ -1,0 +1,106 @@
+//! Firmware files: the `artifact` resource, its job document, and MQTT file streams.
+
+pub mod streams;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::json;
+
+use crate::{
+    ids::Name,
+    json::JsonObject,
+    resource::{Catalog, ChangeError, InvalidField, Kind, Resource, Spec},
+};
+
+pub const BYTES_MAX: u64 = 1 << 30;
+/// Starts a placeholder in a job document. The node that delivers the job replaces `${umbel:artifact:NAME}` with the path and
+/// query of an expiring download URL.
+pub const URL_PLACEHOLDER: &str = "${umbel:artifact:";
+
+/// Describes a file. It never changes, so a device can resume a download and trust a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Artifact {
+    pub version: String,
+    pub size: u64,
+    pub sha256: [u8; 32],
+    /// Base64. Devices verify it with their own key.
+    pub signature: Option<String>,
+}
+
+impl Artifact {
+    pub fn from_spec(spec: &JsonObject) -> Result<Self, InvalidField> {
+        let spec = Spec::new(spec);
+        spec.deny_unknown_fields(&["description", "version", "size", "sha256", "signature"])?;
+        spec.text("description")?;
+        let signature = spec.text_up_to("signature", 2048)?;
+        if signature.is_some_and(|text| STANDARD.decode(text).is_err()) {
+            return Err(spec.error("signature", "must be Base64"));
+        }
+        Ok(Self {
+            version: spec
+                .required("version", |spec, field| spec.text_up_to(field, 64))?
+                .to_owned(),
+            size: spec.required("size", |spec, field| spec.integer(field, 1..=BYTES_MAX))?,
+            sha256: hex::FromHex::from_hex(spec.required("sha256", Spec::text)?)
+                .map_err(|_invalid| spec.error("sha256", "must have 64 hexadecimal digits"))?,
+            signature: signature.map(str::to_owned),
+        })
+    }
+
+    /// Builds the job of a firmware rollout. `afr_ota` repeats it for the OTA agents of `FreeRTOS`.
+    pub(crate) fn job_document(
+        &self,
+        name: &Name,
+        download_origin: Option<&str>,
+        certificate_file: &str,
+    ) -> JsonObject {
+        let document = json!({
+            "operation": "install-firmware",
+            "artifact": name,
+            "version": self.version,
+            "size": self.size,
+            "sha256": hex::encode(self.sha256),
+            "signature": self.signature,
+            "url": download_origin.map(|origin| format!("{}{URL_PLACEHOLDER}{name}}}", origin.trim_end_matches('/'))),
+            "afr_ota": {
+                "protocols": ["MQTT"],
+                "streamname": name,
+                "files": [{"fileid": 0, "filepath": name, "filesize": self.size, "certfile": certificate_file, "sig-sha256-ecdsa": self.signature.as_deref().unwrap_or_default()}],
+            },
+        });
+        crate::json::members(&document.to_string()).unwrap_or_default()
+    }
+}
+
+impl Catalog {
+    pub fn artifact(&self, name: &Name) -> Option<Artifact> {
+        Artifact::from_spec(&self.get(Kind::Artifact, name)?.fields()).ok()
+    }
+}
+
+pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<(), InvalidField> {
+    if name.as_str().contains('+') {
+        return Err(InvalidField::new(
+            "/name",
+            "must not contain `+`, because it is part of MQTT topics",
+        ));
+    }
+    Artifact::from_spec(spec.fields()).map(drop)
+}
+
+/// Rejects a change of an existing artifact's file or version.
+pub(crate) fn check_unchanged(
+    catalog: &Catalog,
+    (kind, name): (Kind, &Name),
+    next: &Resource,
+) -> Result<(), ChangeError> {
+    if kind == Kind::Artifact
+        && catalog
+            .artifact(name)
+            .is_some_and(|current| Artifact::from_spec(&next.fields()) != Ok(current))
+    {
+        return Err(ChangeError::State(format!(
+            "the artifact `{name}` exists, and only its description can change: use another name"
+        )));
+    }
+    Ok(())
+}

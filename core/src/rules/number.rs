@@ -1,0 +1,154 @@
+//! Decimal numbers with 34 digits, as on AWS.
+
+use std::{borrow::Cow, cmp::Ordering};
+
+use bigdecimal::{BigDecimal, RoundingMode, ToPrimitive as _, Zero as _};
+
+const DIGITS: u64 = 34;
+const EXPONENT_MAX: u64 = 999;
+/// A longer number passes through a rule unchanged, but is `Undefined` in a calculation.
+const TEXT_BYTES_MAX: usize = 100;
+
+/// The JSON text of a number, because most numbers are only copied. A point or an exponent makes it a `Decimal`.
+#[derive(Clone, Debug)]
+pub(super) struct Number<'a>(pub(super) Cow<'a, str>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Arithmetic {
+    Add,
+    Subtract,
+    Multiply,
+    Divide,
+    Remainder,
+}
+
+impl Number<'_> {
+    /// Parses a literal or a numeric string.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let is_numeric = text
+            .strip_prefix('-')
+            .unwrap_or(text)
+            .starts_with(|c: char| c.is_ascii_digit())
+            && text.parse::<f64>().is_ok();
+        let number = Some(Number(text.into())).filter(|_| is_numeric)?;
+        Some(Self::new(&number.exact()?, number.is_integer()))
+    }
+
+    pub(super) fn from_f64(value: f64) -> Option<Self> {
+        value.is_finite().then(|| Self(format!("{value:?}").into()))
+    }
+
+    fn new(value: &BigDecimal, is_integer: bool) -> Self {
+        let value = if value.digits() > DIGITS {
+            Cow::Owned(value.with_prec(DIGITS))
+        } else {
+            Cow::Borrowed(value)
+        };
+        let mut text =
+            if value.fractional_digit_count().unsigned_abs() > DIGITS + 6 || value.is_zero() {
+                value.normalized().to_string()
+            } else {
+                value.to_plain_string()
+            };
+        if text.contains('.') && !text.contains(['e', 'E']) {
+            text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
+        }
+        if is_integer {
+            Self(text.into())
+        } else {
+            Self(text.into()).into_decimal()
+        }
+    }
+
+    pub(super) fn into_decimal(mut self) -> Self {
+        if self.is_integer() {
+            self.0.to_mut().push_str(".0");
+        }
+        self
+    }
+
+    fn is_integer(&self) -> bool {
+        !self.0.contains(['.', 'e', 'E'])
+    }
+
+    /// Writes `10.0` as `10`, as version 2016-03-23 does.
+    pub(super) fn as_json(&self) -> &str {
+        match self.0.split_once('.') {
+            Some((whole, fraction)) if fraction.bytes().all(|digit| digit == b'0') => whole,
+            Some(_) | None => &self.0,
+        }
+    }
+
+    fn exact(&self) -> Option<BigDecimal> {
+        let value: BigDecimal = Some(&self.0)
+            .filter(|text| text.len() <= TEXT_BYTES_MAX)?
+            .parse()
+            .ok()?;
+        (value.fractional_digit_count().unsigned_abs() <= EXPONENT_MAX + DIGITS).then_some(value)
+    }
+
+    pub(super) fn to_f64(&self) -> Option<f64> {
+        self.0.parse().ok()
+    }
+
+    /// Rounds down, and saturates.
+    pub(super) fn to_i64(&self) -> Option<i64> {
+        let limit = if self.0.starts_with('-') {
+            i64::MIN
+        } else {
+            i64::MAX
+        };
+        self.0.parse().ok().or_else(|| {
+            Some(
+                self.exact()?
+                    .with_scale_round(0, RoundingMode::Floor)
+                    .to_i64()
+                    .unwrap_or(limit),
+            )
+        })
+    }
+
+    pub(super) fn round(&self, places: i64, mode: RoundingMode) -> Option<Self> {
+        Some(Self::new(
+            &self.exact()?.with_scale_round(places, mode),
+            places == 0,
+        ))
+    }
+
+    pub(super) fn compare(&self, other: &Self) -> Option<Ordering> {
+        // Rounding preserves the order, so only a tie needs all digits.
+        match self.to_f64()?.partial_cmp(&other.to_f64()?)? {
+            Ordering::Equal if self.0 != other.0 => Some(self.exact()?.cmp(&other.exact()?)),
+            order @ (Ordering::Less | Ordering::Equal | Ordering::Greater) => Some(order),
+        }
+    }
+
+    pub(super) fn calculate(&self, operation: Arithmetic, other: &Self) -> Option<Self> {
+        let (left, right, is_integer) = (
+            self.exact()?,
+            other.exact()?,
+            self.is_integer() && other.is_integer(),
+        );
+        let result = match operation {
+            Arithmetic::Add => left + right,
+            Arithmetic::Subtract => left - right,
+            Arithmetic::Multiply => left * right,
+            Arithmetic::Divide | Arithmetic::Remainder if right.is_zero() => return None,
+            Arithmetic::Remainder => left % right,
+            Arithmetic::Divide => {
+                // The library's division computes 100 digits, one at a time.
+                let places = if is_integer {
+                    0
+                } else {
+                    (DIGITS + 1 + right.digits()).cast_signed()
+                };
+                let (dividend, scale) = left
+                    .with_scale(left.fractional_digit_count() + places)
+                    .into_bigint_and_scale();
+                let (divisor, divisor_scale) = right.into_bigint_and_scale();
+                BigDecimal::new(dividend / divisor, scale - divisor_scale)
+            },
+        };
+        Some(Self::new(&result, is_integer))
+    }
+}

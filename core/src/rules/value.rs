@@ -1,0 +1,258 @@
+//! The values of AWS `IoT` SQL and their conversions. `None` stands for `Undefined` throughout.
+
+use std::{borrow::Cow, collections::BTreeMap, fmt, rc::Rc};
+
+use serde::{
+    Deserialize, Deserializer as _,
+    de::{MapAccess, Visitor},
+};
+use serde_json::value::RawValue;
+
+use super::number::Number;
+use crate::json::{write_fields, write_list, write_string};
+
+/// A payload that is nested deeper counts as binary.
+const DEPTH_MAX: usize = 32;
+
+pub(super) type Field<'a> = (Cow<'a, str>, Value<'a>);
+
+/// Borrows from the payload or the statement.
+#[derive(Clone, Debug)]
+pub(super) enum Value<'a> {
+    Null,
+    Bool(bool),
+    Number(Number<'a>),
+    Text(Cow<'a, str>),
+    Array(Rc<Vec<Self>>),
+    /// In the order written. The last field of a name counts.
+    Object(Rc<Vec<Field<'a>>>),
+    /// A payload that is not JSON, or the argument `*` of `encode`.
+    Bytes(&'a [u8]),
+}
+
+#[derive(Deserialize)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+
+struct Fields {
+    depth: usize,
+}
+
+impl<'a> Visitor<'a> for Fields {
+    type Value = Vec<Field<'a>>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut fields = Vec::with_capacity(if self.depth == 0 { 16 } else { 0 });
+        while let Some((Text(name), raw)) = map.next_entry::<_, &RawValue>()? {
+            fields.push((
+                name,
+                Value::from_raw(raw.get(), self.depth + 1)
+                    .ok_or_else(|| serde::de::Error::custom("unreadable value"))?,
+            ));
+        }
+        Ok(fields)
+    }
+}
+
+impl<'a> Value<'a> {
+    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let text = str::from_utf8(bytes).ok()?.trim_start_matches('\u{feff}');
+        Self::from_raw(
+            if text.starts_with('{') {
+                text
+            } else {
+                serde_json::from_str::<&RawValue>(text).ok()?.get()
+            },
+            0,
+        )
+    }
+
+    /// Raw values keep all digits of a number. A scalar must be valid JSON already.
+    fn from_raw(text: &'a str, depth: usize) -> Option<Self> {
+        Some(match text.as_bytes().first()? {
+            _ if depth > DEPTH_MAX => return None,
+            b'{' => {
+                let mut reader = serde_json::Deserializer::from_str(text);
+                let fields = reader.deserialize_map(Fields { depth }).ok()?;
+                reader.end().ok()?;
+                Self::Object(fields.into())
+            },
+            b'[' => {
+                let items: Vec<&RawValue> = serde_json::from_str(text).ok()?;
+                Self::Array(Rc::new(
+                    items
+                        .into_iter()
+                        .map(|item| Self::from_raw(item.get(), depth + 1))
+                        .collect::<Option<_>>()?,
+                ))
+            },
+            b'"' => Self::Text(serde_json::from_str::<Text<'_>>(text).ok()?.0),
+            b'n' => Self::Null,
+            first @ (b't' | b'f') => Self::Bool(*first == b't'),
+            _ => Self::Number(Number(text.into())),
+        })
+    }
+
+    pub(super) fn detached<'b>(&self) -> Value<'b> {
+        match self {
+            Self::Null | Self::Bytes(_) => Value::Null,
+            Self::Bool(flag) => Value::Bool(*flag),
+            Self::Number(number) => Value::Number(Number(number.0.to_string().into())),
+            Self::Text(text) => text.to_string().into(),
+            Self::Array(items) => Value::array(items.iter().map(Self::detached)),
+            Self::Object(fields) => Value::Object(Rc::new(
+                fields
+                    .iter()
+                    .map(|(name, value)| (name.to_string().into(), value.detached()))
+                    .collect(),
+            )),
+        }
+    }
+
+    pub(super) fn array(items: impl IntoIterator<Item = Self>) -> Self {
+        Self::Array(Rc::new(items.into_iter().collect()))
+    }
+
+    pub(super) fn items(&self) -> Option<&[Self]> {
+        if let Self::Array(items) = self {
+            Some(items)
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn fields(&self) -> Option<&[Field<'a>]> {
+        if let Self::Object(fields) = self {
+            Some(fields)
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<&Self> {
+        self.fields()?
+            .iter()
+            .rfind(|(known, _)| known == name)
+            .map(|(_, value)| value)
+    }
+
+    pub(super) fn to_bool(&self) -> Option<bool> {
+        if let Self::Text(text) = self {
+            return [("true", true), ("false", false)]
+                .into_iter()
+                .find_map(|(word, flag)| text.eq_ignore_ascii_case(word).then_some(flag));
+        }
+        if let Self::Bool(flag) = self {
+            Some(*flag)
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn to_number(&self) -> Option<Number<'a>> {
+        if let Self::Text(text) = self {
+            return Number::parse(text).map(Number::into_decimal);
+        }
+        if let Self::Number(number) = self {
+            Some(number.clone())
+        } else {
+            None
+        }
+    }
+
+    pub(super) fn to_text(&self) -> Option<Cow<'a, str>> {
+        match self {
+            Self::Null => None,
+            Self::Text(text) => Some(text.clone()),
+            Self::Bytes(bytes) => str::from_utf8(bytes).ok().map(Cow::from),
+            Self::Bool(_) | Self::Number(_) | Self::Array(_) | Self::Object(_) => {
+                Some(self.to_json().into())
+            },
+        }
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        let mut out = String::with_capacity(128);
+        self.write(&mut out);
+        out
+    }
+
+    fn write(&self, out: &mut String) {
+        match self {
+            Self::Null => out.push_str("null"),
+            Self::Bool(flag) => out.push_str(if *flag { "true" } else { "false" }),
+            Self::Number(number) => out.push_str(number.as_json()),
+            Self::Text(text) => write_string(out, text),
+            Self::Bytes(bytes) => write_string(out, &String::from_utf8_lossy(bytes)),
+            Self::Array(items) => write_list(out, items.iter(), |out, item| item.write(out)),
+            Self::Object(fields) => write_fields(
+                out,
+                fields.iter().map(|(name, value)| (name, value)),
+                |out, value| value.write(out),
+            ),
+        }
+    }
+
+    pub(super) fn equals(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Null, Self::Null) => true,
+            (Self::Bool(left), Self::Bool(right)) => left == right,
+            (Self::Text(left), Self::Text(right)) => left == right,
+            (Self::Number(left), Self::Number(right)) => {
+                left.compare(right).is_some_and(std::cmp::Ordering::is_eq)
+            },
+            (Self::Array(left), Self::Array(right)) => {
+                left.len() == right.len()
+                    && left
+                        .iter()
+                        .zip(right.iter())
+                        .all(|(left, right)| left.equals(right))
+            },
+            (Self::Object(left), Self::Object(right)) => {
+                let [left, right] =
+                    [left, right].map(|fields| fields.iter().cloned().collect::<BTreeMap<_, _>>());
+                left.len() == right.len()
+                    && left
+                        .iter()
+                        .zip(&right)
+                        .all(|(left, right)| left.0 == right.0 && left.1.equals(right.1))
+            },
+            _ => false,
+        }
+    }
+
+    /// The approximate size in bytes, which measures the cost of processing the value.
+    pub(super) fn weight(&self) -> usize {
+        8 + match self {
+            Self::Null | Self::Bool(_) => 0,
+            Self::Number(Number(text)) | Self::Text(text) => text.len(),
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Array(items) => items.iter().map(Self::weight).sum(),
+            Self::Object(fields) => fields
+                .iter()
+                .map(|(name, value)| name.len() + value.weight())
+                .sum(),
+        }
+    }
+}
+
+impl From<String> for Value<'_> {
+    fn from(text: String) -> Self {
+        Self::Text(text.into())
+    }
+}
+
+impl<'a> From<&'a str> for Value<'a> {
+    fn from(text: &'a str) -> Self {
+        Self::Text(text.into())
+    }
+}
+
+impl From<i64> for Value<'_> {
+    fn from(number: i64) -> Self {
+        Self::Number(Number(number.to_string().into()))
+    }
+}

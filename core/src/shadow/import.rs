@@ -1,0 +1,138 @@
+//! Takes over a shadow from AWS, with its version and timestamps.
+
+use super::{Limits, Shadow, ShadowError, request::Update};
+use crate::{
+    json::{self, Json, JsonObject},
+    time::Timestamp,
+};
+
+/// Returns the shadow for a `GetThingShadow` response, or `None` if `current` already equals it. Versions never decrease, so a
+/// repeated import fails for a shadow that has overtaken its source.
+pub(super) fn imported(
+    current: &Shadow,
+    payload: &[u8],
+    now: Timestamp,
+    limits: &Limits,
+) -> Result<Option<Shadow>, ShadowError> {
+    let root = json::read(payload, &limits.json)?;
+    let version = integer(field(Some(&root), "version"))
+        .filter(|version| *version > 0)
+        .ok_or_else(ShadowError::invalid_version)?;
+    let state = field(Some(&root), "state").ok_or_else(ShadowError::missing_state)?;
+    let sections: JsonObject = ["desired", "reported"]
+        .into_iter()
+        .filter_map(|name| Some((name.into(), field(Some(state), name)?.clone())))
+        .collect();
+    let validated = Shadow::default().updated(&Update::from_state(sections), now, limits)?;
+    if version <= current.version() {
+        let values = |shadow: &Shadow| {
+            shadow
+                .to_stored()
+                .document
+                .map(|one| [one.desired, one.reported].map(|section| Some(section?.state)))
+        };
+        return if values(current) == values(&validated) {
+            Ok(None)
+        } else {
+            Err(ShadowError::version_conflict())
+        };
+    }
+    let mut document = validated.to_stored().document.unwrap_or_default();
+    for (name, section) in [
+        ("desired", &mut document.desired),
+        ("reported", &mut document.reported),
+    ] {
+        if let Some(section) = section {
+            let values = json::read(section.state.as_bytes(), &limits.json)?;
+            copy_timestamps(
+                &values,
+                field(field(Some(&root), "metadata"), name),
+                &mut section.stamps.iter_mut(),
+            );
+        }
+    }
+    current
+        .replaced_with(document, version, now)
+        .map(Some)
+        .map_err(|_invalid| ShadowError::missing_state())
+}
+
+fn copy_timestamps(
+    value: &Json,
+    metadata: Option<&Json>,
+    stamps: &mut std::slice::IterMut<'_, u64>,
+) {
+    match value {
+        Json::Object(fields) => {
+            for (name, value) in fields.iter() {
+                copy_timestamps(value, field(metadata, name), stamps);
+            }
+        },
+        Json::Array(items) => {
+            for (index, item) in items.iter().enumerate() {
+                copy_timestamps(
+                    item,
+                    metadata.and_then(|all| all.one_or_more().get(index)),
+                    stamps,
+                );
+            }
+        },
+        Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) => {
+            if let (Some(stamp), Some(original)) =
+                (stamps.next(), integer(field(metadata, "timestamp")))
+            {
+                *stamp = original;
+            }
+        },
+    }
+}
+
+fn field<'a>(object: Option<&'a Json>, name: &str) -> Option<&'a Json> {
+    object?.as_object()?.get(name)
+}
+
+fn integer(value: Option<&Json>) -> Option<u64> {
+    if let Json::Number(number) = value? {
+        number.as_u64()
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn import(current: &Shadow, version: u64, level: u8) -> Result<Option<Shadow>, ShadowError> {
+        let document = serde_json::json!({
+            "state": {"reported": {"level": level, "ports": [1, 2]}, "delta": {"a": 1}},
+            "metadata": {"reported": {"level": {"timestamp": 5}, "ports": [{"timestamp": 6}]}},
+            "version": version,
+        });
+        imported(
+            current,
+            document.to_string().as_bytes(),
+            Timestamp::from_millis(9_000),
+            &Limits::default(),
+        )
+    }
+
+    #[test]
+    fn an_import_keeps_version_and_timestamps_and_never_goes_back() {
+        let shadow = import(&Shadow::default(), 41, 1).unwrap().unwrap();
+        assert_eq!(shadow.version(), 41);
+        assert_eq!(
+            shadow
+                .to_stored()
+                .document
+                .unwrap()
+                .reported
+                .unwrap()
+                .stamps,
+            [5, 6, 9]
+        );
+        assert_eq!(import(&shadow, 41, 1), Ok(None));
+        assert_eq!(import(&shadow, 41, 2), Err(ShadowError::version_conflict()));
+        assert_eq!(import(&shadow, 50, 2).unwrap().unwrap().version(), 50);
+    }
+}

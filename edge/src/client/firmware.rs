@@ -1,0 +1,247 @@
+//! Firmware jobs: download with resume, verification, installation, and the result after a restart.
+
+use std::{
+    fs::File,
+    io::{self, Read as _, Seek as _, Write as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use ring::digest::{Context, SHA256};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    execution::{Execution, Outcome},
+    handlers::call,
+    shadow,
+    shared::Shared,
+};
+use crate::{Error, Result, files, mqtt::MqttConnection};
+
+const BLOCK_BYTES: u64 = 64 << 10;
+/// Holds the download, and the marker of a started installation.
+const DIRECTORY: &str = "firmware";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A downloaded file whose SHA-256 is verified.
+#[derive(Clone, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct Firmware {
+    /// The name of the artifact on the server.
+    pub artifact: String,
+    /// The version that the device must run afterwards.
+    pub version: String,
+    /// The size in bytes.
+    pub size: u64,
+    /// The SHA-256, in hexadecimal.
+    pub sha256: String,
+    /// The signature that was uploaded with the file, in Base64. The install handler must verify it with its own key.
+    pub signature: Option<String>,
+    /// The file. It is deleted when the job ends.
+    #[serde(skip)]
+    pub path: PathBuf,
+}
+
+type Install = dyn Fn(&Firmware) -> Result<(), String> + Send + Sync;
+
+pub(super) struct FirmwareHandlers {
+    pub(super) version: Box<dyn Fn() -> Result<String, String> + Send + Sync>,
+    pub(super) install: Arc<Install>,
+}
+
+pub(super) fn is_firmware_job(shared: &Shared, job: &Execution) -> bool {
+    shared.handlers.firmware.is_some()
+        && job
+            .document
+            .get("operation")
+            .is_some_and(|operation| operation == "install-firmware")
+}
+
+/// Reports the running version, by which the server groups its devices.
+pub(super) fn report_version(shared: &Shared) {
+    let Some(handlers) = &shared.handlers.firmware else {
+        return;
+    };
+    let reported = call(&handlers.version).flatten().and_then(|version| {
+        let state = json!({"reported": {"firmware_version": version}});
+        shared
+            .with_retry(|link| shadow::update(shared, link, Some("registration"), state.clone()))
+            .transpose()
+            .map_err(|error| error.to_string())
+    });
+    if let Err(error) = reported {
+        tracing::warn!(error, "cannot report the firmware version");
+    }
+}
+
+/// Starts or continues a job. Returns `None` if the client stops before the result is known.
+pub(super) fn execute(shared: &Shared, job: &Execution, number: Option<u64>) -> Option<Outcome> {
+    let (handlers, directory) = (
+        shared.handlers.firmware.as_ref()?,
+        shared.folder.file(DIRECTORY),
+    );
+    let outcome = match update(shared, handlers, (job, number), &directory) {
+        Ok(version) => Outcome::succeeded().with("version", version),
+        // A reboot stops this client, and may kill the install handler. The next start decides.
+        Err(_) if shared.state.with(|state| state.is_stopping) => return None,
+        Err(reason) => Outcome::failed(reason),
+    };
+    report_version(shared);
+    drop(std::fs::remove_dir_all(directory));
+    Some(outcome)
+}
+
+/// Returns the new version once the device runs it.
+fn update(
+    shared: &Shared,
+    handlers: &FirmwareHandlers,
+    (job, number): (&Execution, Option<u64>),
+    directory: &Path,
+) -> Result<String, String> {
+    let mut firmware = Firmware::deserialize(&job.document)
+        .map_err(|error| format!("invalid firmware job: {error}"))?;
+    if firmware.sha256.len() != 64
+        || !firmware
+            .sha256
+            .bytes()
+            .all(|digit| digit.is_ascii_hexdigit())
+    {
+        return Err("invalid firmware job: `sha256` must have 64 hexadecimal digits".to_owned());
+    }
+    firmware.path = directory.join(&firmware.sha256);
+    let (marker, attempt) = (directory.join("installing.json"), json!([job.id, number]));
+    let was_started = files::read_json(&marker)
+        .map_err(|error| error.to_string())?
+        .as_ref()
+        == Some(&attempt);
+    let running = || call(&handlers.version).flatten();
+    if !was_started && running()? != firmware.version {
+        download(shared, &firmware).map_err(|error| format!("the download failed: {error}"))?;
+        // The server rejects this update if the job was canceled during the download.
+        let status = shadow::with_token(
+            json!({"status": "IN_PROGRESS", "statusDetails": {"step": "installing"}, "executionNumber": number}),
+        );
+        let confirmed = shared.with_retry(|link| {
+            link.request(
+                &super::jobs::topic(shared, &format!("{}/update", job.id)),
+                &status,
+            )
+        });
+        confirmed
+            .ok_or("stopped")?
+            .and_then(|_| files::write_json(&marker, &attempt))
+            .map_err(|error| error.to_string())?;
+        if let Err(reason) = call(|| (handlers.install)(&firmware)).flatten() {
+            // A shutdown can end the handler just before it stops this client.
+            shared.sleep(POLL_INTERVAL);
+            return Err(reason);
+        }
+    }
+    let mut polls = shared.settings.confirm_within.as_secs();
+    loop {
+        match running() {
+            Ok(version) if version == firmware.version => return Ok(version),
+            other if polls == 0 || !shared.sleep(POLL_INTERVAL) => {
+                return Err(format!(
+                    "the device runs version {} after the installation of {}",
+                    other?, firmware.version
+                ));
+            },
+            _ => polls -= 1,
+        }
+    }
+}
+
+fn download(shared: &Shared, firmware: &Firmware) -> io::Result<()> {
+    let directory = files::parent(&firmware.path);
+    if !firmware.path.exists() {
+        // This is the rest of another job.
+        drop(std::fs::remove_dir_all(directory));
+    }
+    files::create_folder(directory).map_err(io::Error::other)?;
+    let mut file = File::options()
+        .create(true)
+        .append(true)
+        .read(true)
+        .open(&firmware.path)?;
+    let mut first = file.metadata()?.len().min(firmware.size) / BLOCK_BYTES;
+    loop {
+        file.set_len(first * BLOCK_BYTES)?;
+        tracing::info!(
+            artifact = firmware.artifact,
+            offset = first * BLOCK_BYTES,
+            "downloading firmware"
+        );
+        for index in first..firmware.size.div_ceil(BLOCK_BYTES) {
+            // A missing permission ends the job, and is not retried.
+            let block = shared.with_retry(|link| {
+                match fetch_block(shared, link, &firmware.artifact, index) {
+                    Err(error) if error.is_transient() => Err(error),
+                    result => Ok(result),
+                }
+            });
+            file.write_all(
+                &block
+                    .ok_or(io::ErrorKind::Interrupted)?
+                    .flatten()
+                    .map_err(io::Error::other)?,
+            )?;
+        }
+        file.sync_all()?;
+        let found = sha256(&mut file)?;
+        if found.eq_ignore_ascii_case(&firmware.sha256) {
+            return Ok(());
+        }
+        // A power cut can damage the part from an earlier start.
+        if std::mem::take(&mut first) == 0 {
+            return Err(io::Error::other(format!(
+                "the file has the SHA-256 {found}, not {}",
+                firmware.sha256
+            )));
+        }
+    }
+}
+
+fn fetch_block(
+    shared: &Shared,
+    link: &MqttConnection,
+    artifact: &str,
+    index: u64,
+) -> Result<Vec<u8>> {
+    let topic = |kind| {
+        format!(
+            "$aws/things/{}/streams/{artifact}/{kind}/json",
+            shared.access.device
+        )
+    };
+    let request = json!({"c": index.to_string(), "f": 0, "l": BLOCK_BYTES, "o": index, "n": 1});
+    let response = link.request_on(&topic("get"), &request, |word| {
+        topic(if word == "accepted" { "data" } else { word })
+    })?;
+    STANDARD
+        .decode(
+            response
+                .get("p")
+                .and_then(Value::as_str)
+                .unwrap_or_default(),
+        )
+        .map_err(|error| Error::invalid("a block of the file", error))
+}
+
+fn sha256(file: &mut File) -> io::Result<String> {
+    let (mut hash, mut buffer) = (Context::new(&SHA256), [0; 8192]);
+    file.rewind()?;
+    while let count @ 1.. = file.read(&mut buffer)? {
+        hash.update(buffer.split_at(count).0);
+    }
+    Ok(hash
+        .finish()
+        .as_ref()
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect())
+}

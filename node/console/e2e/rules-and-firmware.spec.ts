@@ -1,0 +1,31 @@
+import { expect, expectAccessible, test } from './fixtures';
+
+test('a rule shows its result for a sample and a live message, and counts its matches', async ({ page, api }) => {
+  await api.put('rules/hot', { spec: { sql: "SELECT temp * 2 AS twice FROM 'oven/+' WHERE temp > 30" } });
+  await api.post('messages', { topic: 'oven/a', payload: '{"temp":40}', qos: 1, retain: true });
+  await page.goto('/catalog/rules/hot');
+  const card = page.getByRole('region', { name: 'Test' });
+  await card.getByLabel('Topic').fill('oven/b');
+  await card.getByRole('button', { name: 'Run test' }).click();
+  await expect(card.getByRole('status')).toContainText('WHERE clause is not true');
+  await card.getByRole('button', { name: 'Use a live message' }).click();
+  await expect(card.getByRole('status')).toContainText('{"twice":80}');
+  await expect(page.getByRole('row', { name: 'hot 1 1 0' })).toBeVisible();
+  await expectAccessible(page);
+});
+
+test('firmware is uploaded and becomes the action of a rollout', async ({ page, api }) => {
+  await page.goto('/catalog/artifacts');
+  await page.getByRole('button', { name: 'New artifact' }).click();
+  const dialog = page.getByRole('dialog');
+  await dialog.getByLabel('Name').fill('door-9');
+  await dialog.getByLabel('Version').fill('9.0');
+  await dialog.getByLabel('File').setInputFiles({ name: 'door.bin', mimeType: '', buffer: Buffer.alloc(500_000, 1) });
+  await dialog.getByRole('button', { name: 'Upload' }).click();
+  await page.getByRole('region', { name: 'Versions in the fleet' }).getByRole('link', { name: 'Roll out' }).click();
+  await dialog.getByLabel('Name', { exact: true }).fill('door-9');
+  await dialog.getByRole('checkbox', { name: /^Save as a draft/ }).check();
+  await dialog.getByRole('button', { name: 'Save draft' }).click();
+  await expect(page).toHaveURL(/rollouts\/door-9/);
+  expect(await api.get('rollouts/door-9')).toMatchObject({ spec: { action: { firmware: { artifact: 'door-9' } } } });
+});

@@ -1,0 +1,321 @@
+//! Reads an AWS account. It makes no call that changes anything.
+
+use std::{collections::BTreeMap, env, time::Duration};
+
+use hyper::{Method, Request};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::time::{Instant, sleep, sleep_until};
+use umbel_core::backoff::{Backoff, Jitter};
+use umbel_pki::sigv4::{AccessKey, percent_encode};
+
+use super::AwsArgs;
+use crate::{
+    clock,
+    commands::{
+        client::{Client, Reply},
+        connection::Target,
+        failure::CommandError,
+    },
+};
+
+pub(super) const BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(200),
+    max: Duration::from_secs(20),
+    jitter: Jitter::None,
+};
+/// Attempts after errors, about 25 s in total. Throttled calls get about five minutes.
+pub(super) const ATTEMPTS: u32 = 8;
+const THROTTLED_ATTEMPTS: u32 = 22;
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// A read-only call.
+#[derive(Clone, Copy)]
+pub(super) struct Operation {
+    pub(super) name: &'static str,
+    /// `{}` stands for an argument.
+    pub(super) path: &'static str,
+    /// The field of the response that holds the result.
+    pub(super) field: &'static str,
+}
+
+pub(super) const fn operation(
+    name: &'static str,
+    path: &'static str,
+    field: &'static str,
+) -> Operation {
+    Operation { name, path, field }
+}
+
+/// AWS has a quota for each operation. Throttling doubles the interval between calls, and each success shortens it a little.
+struct Pace {
+    next: Instant,
+    interval: Duration,
+    slowed_at: Instant,
+}
+
+pub(super) struct Source {
+    client: Client,
+    key: AccessKey,
+    region: String,
+    control_url: String,
+    pub(super) data_url: String,
+    paces: Mutex<BTreeMap<&'static str, Pace>>,
+}
+
+impl Source {
+    pub(super) async fn connect(args: &AwsArgs) -> Result<Self, CommandError> {
+        #[expect(clippy::disallowed_methods, reason = "secrets must not be arguments")]
+        let variable = |name| {
+            env::var(name)
+                .ok()
+                .map(|value| value.trim().to_owned())
+                .filter(|value| !value.is_empty())
+        };
+        let (Some(id), Some(secret)) = (
+            variable("AWS_ACCESS_KEY_ID"),
+            variable("AWS_SECRET_ACCESS_KEY"),
+        ) else {
+            return Err(CommandError::Usage("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; for a profile, run: eval \"$(aws configure export-credentials --format env)\"".to_owned()));
+        };
+        let suffix = if args.region.starts_with("cn-") {
+            ".cn"
+        } else {
+            ""
+        };
+        let control_url = args
+            .endpoint_url
+            .clone()
+            .unwrap_or_else(|| format!("https://iot.{}.amazonaws.com{suffix}", args.region));
+        let control_url = control_url.trim_end_matches('/').to_owned();
+        let mut source = Self {
+            client: Client::for_target(&Target {
+                ca: args.source_ca.clone(),
+                ..Target::anonymous(&control_url)
+            })?,
+            key: AccessKey {
+                id,
+                secret,
+                session_token: variable("AWS_SESSION_TOKEN"),
+            },
+            region: args.region.clone(),
+            data_url: control_url.clone(),
+            control_url,
+            paces: Mutex::default(),
+        };
+        if args.endpoint_url.is_none() {
+            let address = source
+                .get(
+                    operation(
+                        "DescribeEndpoint",
+                        "/endpoint?endpointType=iot%3AData-ATS",
+                        "endpointAddress",
+                    ),
+                    &[],
+                )
+                .await?;
+            source.data_url = format!("https://{}", address.as_str().unwrap_or_default());
+        }
+        Ok(source)
+    }
+
+    /// Returns `null` if the resource does not exist.
+    pub(super) async fn get(
+        &self,
+        operation: Operation,
+        arguments: &[&str],
+    ) -> Result<Value, CommandError> {
+        let mut body = self
+            .call(operation, arguments, None)
+            .await?
+            .map(|reply| reply.body)
+            .unwrap_or_default();
+        Ok(if operation.field.is_empty() {
+            body
+        } else {
+            body.get_mut(operation.field)
+                .map(Value::take)
+                .unwrap_or_default()
+        })
+    }
+
+    /// Returns one page, and the query parameter for the next one.
+    pub(super) async fn page(
+        &self,
+        operation: Operation,
+        arguments: &[&str],
+        cursor: Option<&str>,
+    ) -> Result<(Vec<Value>, Option<String>), CommandError> {
+        let Some(Reply { mut body, .. }) = self.call(operation, arguments, cursor).await? else {
+            return Ok((Vec::new(), None));
+        };
+        let next = [("nextToken", "nextToken"), ("nextMarker", "marker")]
+            .into_iter()
+            .find_map(|(field, parameter)| {
+                let token = body
+                    .get(field)?
+                    .as_str()
+                    .filter(|token| !token.is_empty())?;
+                Some(format!("{parameter}={}", percent_encode(token)))
+            });
+        if next.is_some() && next.as_deref() == cursor {
+            return Err(CommandError::Incomplete(format!(
+                "{} returns the same page again",
+                operation.name
+            )));
+        }
+        Ok((
+            body.get_mut(operation.field)
+                .and_then(Value::as_array_mut)
+                .map(std::mem::take)
+                .unwrap_or_default(),
+            next,
+        ))
+    }
+
+    pub(super) async fn all(
+        &self,
+        operation: Operation,
+        arguments: &[&str],
+    ) -> Result<Vec<Value>, CommandError> {
+        let (mut all, mut cursor) = self.page(operation, arguments, None).await?;
+        while cursor.is_some() {
+            let (more, next) = self.page(operation, arguments, cursor.as_deref()).await?;
+            all.extend(more);
+            cursor = next;
+        }
+        Ok(all)
+    }
+
+    /// Returns `None` if the resource in `arguments` does not exist.
+    pub(super) async fn call(
+        &self,
+        operation: Operation,
+        arguments: &[&str],
+        cursor: Option<&str>,
+    ) -> Result<Option<Reply>, CommandError> {
+        let mut attempt = 0;
+        loop {
+            let (planned_at, turn) = (
+                Instant::now(),
+                self.pace(operation, |pace| {
+                    pace.next = Instant::now().max(pace.next + pace.interval);
+                    pace.next
+                }),
+            );
+            if turn > Instant::now() {
+                sleep_until(turn).await;
+            }
+            let (attempts, error) = match self
+                .client
+                .send_to_aws(self.request(operation, arguments, cursor)?.map(Into::into))
+                .await
+            {
+                Ok((reply, _))
+                    if reply.status == 200 && reply.body.is_object()
+                        || reply.status == 404 && !arguments.is_empty() =>
+                {
+                    self.pace(operation, |pace| pace.interval = pace.interval * 99 / 100);
+                    return Ok(Some(reply).filter(|reply| reply.status == 200));
+                },
+                Ok((reply, error_type)) => {
+                    let message = ["message", "Message"]
+                        .into_iter()
+                        .find_map(|field| reply.body.get(field)?.as_str());
+                    let error = CommandError::Refused {
+                        status: reply.status,
+                        detail: format!(
+                            "{} failed at the source: {error_type} {}",
+                            operation.name,
+                            message.unwrap_or("unexpected response")
+                        ),
+                    };
+                    if reply.status == 429 || error_type.starts_with("Throttling") {
+                        // Concurrent calls that are throttled together count once.
+                        self.pace(operation, |pace| {
+                            if pace.slowed_at <= planned_at {
+                                (pace.slowed_at, pace.interval) = (
+                                    Instant::now(),
+                                    (pace.interval * 2).clamp(INTERVAL_MIN, INTERVAL_MAX),
+                                );
+                            }
+                        });
+                        (THROTTLED_ATTEMPTS, error)
+                    } else {
+                        (if reply.status >= 500 { ATTEMPTS } else { 0 }, error)
+                    }
+                },
+                Err(why) => (
+                    if why.contains("certificate") {
+                        0
+                    } else {
+                        ATTEMPTS
+                    },
+                    CommandError::Incomplete(format!(
+                        "{} failed at {}: {why}",
+                        operation.name, self.control_url
+                    )),
+                ),
+            };
+            if attempt + 1 >= attempts {
+                return Err(error);
+            }
+            sleep(BACKOFF.delay(attempt, 0)).await;
+            attempt += 1;
+        }
+    }
+
+    fn pace<T>(&self, operation: Operation, update: impl FnOnce(&mut Pace) -> T) -> T {
+        let now = Instant::now();
+        update(self.paces.lock().entry(operation.name).or_insert(Pace {
+            next: now,
+            interval: Duration::ZERO,
+            slowed_at: now,
+        }))
+    }
+
+    fn request(
+        &self,
+        operation: Operation,
+        arguments: &[&str],
+        cursor: Option<&str>,
+    ) -> Result<Request<&'static str>, CommandError> {
+        let (base, service) = if operation.name.contains("Shadow") {
+            (&self.data_url, "iotdata")
+        } else {
+            (&self.control_url, "iot")
+        };
+        let mut url = arguments
+            .iter()
+            .fold(format!("{base}{}", operation.path), |url, argument| {
+                url.replacen("{}", &percent_encode(argument), 1)
+            });
+        if let Some(cursor) = cursor {
+            url.extend([if url.contains('?') { "&" } else { "?" }, cursor]);
+        }
+        let request = match operation.name {
+            "ListAttachedPolicies" => Request::builder()
+                .method(Method::POST)
+                .header("content-length", 0),
+            "ListPrincipalThings" => {
+                Request::builder().header("x-amzn-principal", arguments.concat())
+            },
+            _ => Request::builder(),
+        };
+        let invalid = |error: &dyn std::error::Error| {
+            CommandError::Usage(format!(
+                "cannot build a request from the endpoint and the credentials: {error}"
+            ))
+        };
+        let (mut parts, body) = request
+            .uri(url)
+            .body("")
+            .map_err(|error| invalid(&error))?
+            .into_parts();
+        self.key
+            .sign(&mut parts, &[], (&self.region, service), clock::now())
+            .map_err(|error| invalid(&error))?;
+        Ok(Request::from_parts(parts, body))
+    }
+}

@@ -1,0 +1,290 @@
+//! Upload and download of firmware files. Their descriptions are catalog resources.
+
+use std::{io, ops::Range, sync::Arc, time::Duration};
+
+use axum::{Extension, Json, body::Body, extract::State, http::HeaderMap, response::Response};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use umbel_core::{
+    artifacts::Artifact,
+    catalog::{self, Conditions, Kind, Verb},
+    json::{self, JsonObject, apply_merge_patch, members},
+    time::parse_span,
+};
+use umbel_services::{access::Principal, artifacts::URL_LIFETIME, time::Moment};
+use utoipa::ToSchema;
+
+use super::{
+    Context,
+    body::JsonBody,
+    catalog::{ResourcePath, problem},
+    events::{attachments::FileContent, download::respond_with},
+    input::{Parameters, PathParams},
+    openapi::problems::{ResourceErrors, WriteErrors},
+    routes::{Route, routes},
+};
+use crate::{
+    audit::Change,
+    problem::{Kind as ProblemKind, Problem},
+};
+
+const CHUNK_BYTES: u64 = 64 << 10;
+const URL_LIFETIME_MAX: Duration = Duration::from_hours(7 * 24);
+
+pub(super) fn routes() -> Vec<Route> {
+    routes![upload, create_url, download]
+}
+
+/// A firmware file. An upload creates it, and only its description can change.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "describes what core checks")]
+pub(crate) struct ArtifactSpec {
+    /// A free-text description.
+    #[schema(required = false, min_length = 1, max_length = 1024)]
+    description: String,
+    /// The version that a device reports after the installation.
+    #[schema(max_length = 64, example = "2.1.0")]
+    version: String,
+    /// The size in bytes.
+    #[schema(minimum = 1, maximum = 1_073_741_824)]
+    size: u64,
+    /// The SHA-256 of the file, in hexadecimal.
+    #[schema(min_length = 64, max_length = 64)]
+    sha256: String,
+    /// A signature of the file, in Base64. Devices verify it.
+    #[schema(required = false)]
+    signature: String,
+}
+
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Upload {
+    /// The version that a device reports after the installation.
+    #[param(required = true)]
+    version: Option<String>,
+    /// The SHA-256 of the file, in hexadecimal.
+    #[param(required = true)]
+    sha256: Option<String>,
+    /// A signature of the file, in Base64.
+    signature: Option<String>,
+    /// A free-text description.
+    description: Option<String>,
+}
+
+/// Upload a firmware file, and create its artifact.
+///
+/// Succeeds once the file is on three nodes, or on all nodes of a smaller cluster. Idempotent.
+#[umbel_macros::route(
+    put,
+    path = "/api/v1/artifacts/{name}/content",
+    permission = Scoped(Catalog(Kind::Artifact), Write),
+    audit = ("artifact", "upload"),
+    streamed_body,
+    operation_id = "uploadArtifact",
+    tag = "catalog",
+    params(ResourcePath, Upload),
+    request_body(content = FileContent, content_type = "application/octet-stream"),
+    responses((status = 200, description = "The artifact is stored", body = ArtifactSpec), WriteErrors)
+)]
+async fn upload(
+    State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
+    parameters: Parameters,
+    body: Body,
+) -> Result<(Extension<Change>, Json<serde_json::Value>), Problem> {
+    let (query, services): (Upload, _) = (parameters.parse()?, &context.services);
+    let spec = |size: u64| {
+        let fields = json!({"version": query.version, "sha256": query.sha256, "signature": query.signature, "description": query.description, "size": size});
+        apply_merge_patch(
+            &JsonObject::default(),
+            &members(&fields.to_string()).unwrap_or_default(),
+        )
+    };
+    let declared = Artifact::from_spec(&spec(1)).map_err(|error| {
+        Problem::invalid(
+            error.pointer.replace("/spec/", "query:"),
+            "invalid",
+            error.detail,
+        )
+    })?;
+    let chunks = body
+        .into_data_stream()
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error));
+    let spec = spec(
+        services
+            .cluster
+            .0
+            .artifacts
+            .files
+            .write(&declared.sha256, chunks.boxed())
+            .await
+            .map_err(|error| file_problem(&error))?,
+    );
+    let (audit, spec) = (Change::created(&spec), json::Json::Object(spec));
+    let change = catalog::Change {
+        kind: Kind::Artifact,
+        name,
+        verb: Verb::Replace(spec.to_text()),
+        conditions: Conditions::default(),
+        by: caller.name.to_string(),
+    };
+    let stored = async {
+        services
+            .catalog
+            .change(services.catalog.prepare(change).await?.change)
+            .await
+    };
+    stored
+        .await
+        .map_err(|error| problem(error, &Conditions::default()))?;
+    Ok((Extension(audit), Json(spec.into())))
+}
+
+fn file_problem(error: &io::Error) -> Problem {
+    let known = [
+        (io::ErrorKind::InvalidData, ProblemKind::InvalidRequest),
+        (io::ErrorKind::StorageFull, ProblemKind::StorageFull),
+    ];
+    let kind = known
+        .into_iter()
+        .find_map(|(cause, kind)| (cause == error.kind()).then_some(kind));
+    Problem::new(kind.unwrap_or(ProblemKind::Internal)).with_detail(error.to_string())
+}
+
+/// The lifetime of a download URL.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct NewArtifactUrl {
+    /// Up to `7d`. Default: `1h`.
+    #[schema(example = "1h")]
+    expires_in: Option<String>,
+}
+
+/// A download URL that needs no other credentials.
+#[derive(Serialize, ToSchema)]
+struct ArtifactUrl {
+    /// The path and query, valid on the API of any node.
+    path: String,
+    /// The end of its validity.
+    expires_at: Moment,
+}
+
+/// Create an expiring download URL for an artifact.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/artifacts/{name}/urls",
+    permission = Scoped(Catalog(Kind::Artifact), Write),
+    audit = ("artifact", "share"),
+    operation_id = "createArtifactUrl",
+    tag = "catalog",
+    params(ResourcePath),
+    request_body = NewArtifactUrl,
+    responses((status = 200, description = "The URL", body = ArtifactUrl), WriteErrors)
+)]
+async fn create_url(
+    State(context): State<Context>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
+    JsonBody(request): JsonBody<NewArtifactUrl>,
+) -> Result<Json<ArtifactUrl>, Problem> {
+    let lifetime = request
+        .expires_in
+        .as_deref()
+        .map_or(Some(URL_LIFETIME), parse_span)
+        .filter(|span| *span <= URL_LIFETIME_MAX);
+    let until = context.services.clock.shared()
+        + lifetime.ok_or_else(|| {
+            Problem::invalid(
+                "#/expires_in",
+                "invalid",
+                "must be like `10m`, and at most `7d`",
+            )
+        })?;
+    let path = context
+        .services
+        .cluster
+        .0
+        .artifacts
+        .sign(&name, until)
+        .ok_or_else(|| Problem::not_found("artifact", name.as_str()))?;
+    Ok(Json(ArtifactUrl {
+        path,
+        expires_at: until.into(),
+    }))
+}
+
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Signed {
+    /// The end of the URL's validity, as Unix time.
+    expires: Option<String>,
+    /// The signature of the URL.
+    signature: Option<String>,
+}
+
+/// Download an artifact by a signed URL.
+///
+/// Supports a single `Range`.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/artifacts/{name}/download",
+    permission = Public,
+    operation_id = "downloadArtifact",
+    tag = "catalog",
+    params(ResourcePath, Signed),
+    responses(
+        (status = 200, description = "The file", body = FileContent, content_type = "application/octet-stream"),
+        (status = 206, description = "The requested range", body = FileContent, content_type = "application/octet-stream"),
+        (status = 416, description = "The range is outside the file"),
+        ResourceErrors
+    )
+)]
+async fn download(
+    State(context): State<Context>,
+    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
+    parameters: Parameters,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let (query, store): (Signed, _) = (
+        parameters.parse()?,
+        Arc::clone(&context.services.cluster.0.artifacts),
+    );
+    let artifact = store.verify(
+        &name,
+        &query.expires.unwrap_or_default(),
+        &query.signature.unwrap_or_default(),
+    );
+    let artifact = artifact.ok_or_else(|| {
+        Problem::new(ProblemKind::Forbidden)
+            .with_detail("the URL is invalid or has expired: request the job again for a new one")
+    })?;
+    let busy = |detail| Problem::new(ProblemKind::Overloaded).with_detail(detail);
+    let permit = Arc::clone(&store.downloads)
+        .try_acquire_owned()
+        .map_err(|_full| busy("this node serves too many downloads: retry"))?;
+    if !store.has(&artifact).await {
+        return Err(busy("this node does not have the file yet: retry"));
+    }
+    let digest = artifact.sha256;
+    let read = |range: Range<u64>| {
+        stream::try_unfold(
+            (range, store, permit),
+            move |(range, store, permit)| async move {
+                if range.is_empty() {
+                    return Ok(None);
+                }
+                let part = range.start..range.end.min(range.start + CHUNK_BYTES);
+                let rest = part.end..range.end;
+                let mut chunks = store
+                    .files
+                    .read(&digest, vec![part])
+                    .await
+                    .map_err(|error| file_problem(&error))?;
+                Ok(chunks.pop().map(|chunk| (chunk, (rest, store, permit))))
+            },
+        )
+        .boxed()
+    };
+    respond_with((artifact.size, "application/octet-stream"), &headers, read).await
+}

@@ -1,0 +1,215 @@
+//! Routes and authorization of the data plane (`iot-data`).
+//!
+//! A signed request passes the middleware of the control plane, and has the permissions of its API token. Other requests have the
+//! policy of their certificate or authorizer. Each operation is authorized before any lookup, so an unauthorized caller cannot
+//! learn whether a resource exists.
+
+use std::{net::Ipv4Addr, sync::Arc};
+
+use axum::{
+    extract::{FromRequestParts, MatchedPath, Request, State},
+    http::request::Parts,
+    middleware::Next,
+    response::Response,
+};
+use umbel_core::{
+    access::{AccessScope, Verb},
+    escalation::equivalent_permission,
+    ids::{DeviceId, ShadowName},
+    message::Message,
+    policy::{Action, client_may_publish},
+};
+use umbel_pki::sigv4::Signature;
+use umbel_services::{
+    Services,
+    access::{
+        PolicyCaller,
+        permissions::require_in_scope,
+        topics::{authorize_topics, scoped_author},
+    },
+    identity::Source,
+};
+
+use super::{
+    call::Call,
+    connections,
+    error::{AwsError, Exception},
+    publish, retained,
+    rollouts::jobs_data::{self, JOB_PATH, JOBS_PATH},
+    routes::{Route, routes},
+    shadows,
+};
+use crate::server::{ClientAddress, Peer};
+
+pub(super) fn routes() -> Vec<Route> {
+    routes! {
+        GET "/things/{id}/shadow" => shadows::get, InHandler;
+        POST "/things/{id}/shadow" => shadows::update, InHandler, ("shadow", "change");
+        DELETE "/things/{id}/shadow" => shadows::delete, InHandler, ("shadow", "delete");
+        GET "/api/things/shadow/ListNamedShadowsForThing/{id}" => shadows::list_named, InHandler;
+        POST "/topics/{*topic}" => publish::publish, InHandler, ("message", "publish");
+        GET "/retainedMessage" => retained::list, InHandler;
+        GET "/retainedMessage/{*topic}" => retained::get, InHandler;
+        GET "/connections/{id}" => connections::get, InHandler;
+        DELETE "/connections/{id}" => connections::delete, InHandler, ("client", "delete");
+        GET "/connections/{id}/subscriptions" => connections::subscriptions, InHandler;
+        POST "/connections/{id}/messages" => connections::send, InHandler, ("message", "publish");
+    }
+}
+
+/// Lists the calls that a policy can allow.
+pub(super) fn policy_routes() -> Vec<Route> {
+    let jobs = routes! {
+        ANY JOBS_PATH => jobs_data::by_policy, InHandler, ("job", "change");
+        ANY JOB_PATH => jobs_data::by_policy, InHandler, ("job", "change");
+    };
+    routes().into_iter().chain(jobs).collect()
+}
+
+/// Serves the requests that a policy authorizes, and passes the others on.
+pub(super) async fn divert(
+    State((services, table)): State<(Arc<Services>, Arc<[Route]>)>,
+    path: MatchedPath,
+    request: Request,
+    next: Next,
+) -> Result<Response, AwsError> {
+    let chain = request
+        .extensions()
+        .get::<Peer>()
+        .map(|peer| Arc::clone(&peer.certificates))
+        .unwrap_or_default();
+    let signature = Signature::read(request.headers());
+    // boto3 also signs when it has a certificate. The job paths belong to both planes.
+    let has_policy = if [JOBS_PATH, JOB_PATH].contains(&path.as_str()) {
+        !chain.is_empty() && !matches!(signature, Ok(Some(signed)) if !signed.is_for_jobs_data)
+    } else {
+        !chain.is_empty() || matches!(signature, Ok(None))
+    };
+    if !has_policy || !table.iter().any(|route| route.path == path.as_str()) {
+        return Ok(next.run(request).await);
+    }
+    let (mut parts, body) = request.into_parts();
+    let address = parts.extensions.get().map_or_else(
+        || Ipv4Addr::UNSPECIFIED.into(),
+        |ClientAddress(address)| *address,
+    );
+    let caller = services
+        .identity
+        .identify_for_aws(
+            Source {
+                address,
+                chain: &chain,
+            },
+            &parts,
+        )
+        .await?;
+    let authority = Authority::Policy(caller.ok_or_else(forbidden)?);
+    parts.extensions.insert(DataCaller {
+        services,
+        authority,
+    });
+    let route = table
+        .iter()
+        .find(|route| route.path == path.as_str() && route.accepts(&parts.method));
+    let route =
+        route.ok_or_else(|| AwsError::new(Exception::MethodNotAllowed, "Method not allowed"))?;
+    Ok((route.handler)(Request::from_parts(parts, body)).await)
+}
+
+#[derive(Clone)]
+pub(crate) struct DataCaller {
+    pub(super) services: Arc<Services>,
+    authority: Authority,
+}
+
+#[derive(Clone)]
+enum Authority {
+    Policy(PolicyCaller),
+    Token(Call),
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for DataCaller {
+    type Rejection = AwsError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, AwsError> {
+        if let Some(caller) = parts.extensions.remove() {
+            return Ok(caller);
+        }
+        let call = Call::from_request_parts(parts, state).await?;
+        Ok(Self {
+            services: Arc::clone(&call.services),
+            authority: Authority::Token(call),
+        })
+    }
+}
+
+impl DataCaller {
+    /// `resource` is a thing, a client ID or a topic, depending on the action.
+    pub(super) async fn authorize(&self, action: Action, resource: &str) -> Result<(), AwsError> {
+        let call = match &self.authority {
+            Authority::Policy(caller) => return require(caller.policy.allows(action, resource)),
+            Authority::Token(call) => call,
+        };
+        if action == Action::GetRetainedMessage {
+            return Ok(
+                authorize_topics(&self.services, &call.principal, resource, Verb::Read).await?,
+            );
+        }
+        let (area, verb) = equivalent_permission(action).ok_or_else(forbidden)?;
+        if let AccessScope::Devices(scope) = call.authorize(verb, area)?.0 {
+            require(action != Action::ListRetainedMessages)?;
+            require_in_scope(&self.services, &scope, resource, false).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn authorize_shadow(
+        &self,
+        action: Action,
+        thing: &DeviceId,
+        shadow: Option<&ShadowName>,
+    ) -> Result<(), AwsError> {
+        match &self.authority {
+            Authority::Policy(caller) => {
+                require(caller.policy.allows_shadow(action, thing, shadow))
+            },
+            Authority::Token(_) => self.authorize(action, thing.as_str()).await,
+        }
+    }
+
+    pub(super) async fn authorize_publish(
+        &self,
+        topic: &str,
+        retain: bool,
+    ) -> Result<(), AwsError> {
+        require(client_may_publish(topic))?;
+        match &self.authority {
+            Authority::Policy(caller) => require(caller.policy.may_publish(topic, retain)),
+            Authority::Token(call) => {
+                Ok(authorize_topics(&self.services, &call.principal, topic, Verb::Write).await?)
+            },
+        }
+    }
+
+    /// Publishes an authorized message. It can report values only for the caller's devices.
+    pub(super) async fn publish(&self, message: Message) -> Result<(), AwsError> {
+        let author = match &self.authority {
+            Authority::Policy(caller) => Some(caller.clone()),
+            Authority::Token(call) => {
+                scoped_author(&self.services, &call.principal, &message).await?
+            },
+        };
+        Ok(match author {
+            Some(author) => self.services.clients.publish_as(message, &author).await,
+            None => self.services.clients.publish(message).await,
+        }?)
+    }
+}
+
+fn require(is_allowed: bool) -> Result<(), AwsError> {
+    is_allowed.then_some(()).ok_or_else(forbidden)
+}
+
+fn forbidden() -> AwsError {
+    AwsError::new(Exception::Forbidden, "Forbidden")
+}

@@ -1,0 +1,86 @@
+//! Services that the broker calls for messages: rules and file streams.
+
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+};
+
+use umbel_actors::ports::BoxFuture;
+use umbel_core::{artifacts::streams, ids::ClientId, message::Message};
+
+use super::Broker;
+
+pub trait Rules: Send + Sync {
+    /// Runs the rules for a message that enters the cluster. Returns `None` if none matches its topic.
+    fn apply(self: Arc<Self>, message: &Message) -> Option<RuleEffects>;
+
+    /// A cheap check that precedes `apply`.
+    fn is_empty(&self) -> bool;
+}
+
+pub struct RuleEffects {
+    /// The message reached a rule through basic ingest, and is not delivered to subscribers.
+    pub is_consumed: bool,
+    /// Resolves to `false` if the publisher should send the message again.
+    pub done: BoxFuture<'static, bool>,
+}
+
+pub trait Artifacts: Send + Sync {
+    /// Responds to a file stream request in the background.
+    fn stream(self: Arc<Self>, client: ClientId, request: streams::Request);
+
+    /// Replaces the URL placeholders of a job document.
+    fn fill_urls(&self, document: &str) -> String;
+}
+
+#[derive(Default)]
+pub(crate) struct Extensions {
+    pub(crate) rules: OnceLock<Arc<dyn Rules>>,
+    pub(crate) artifacts: OnceLock<Arc<dyn Artifacts>>,
+}
+
+impl Extensions {
+    pub(crate) fn stream_file(&self, message: &Message) {
+        if let Some(request) = streams::Request::parse(&message.topic, &message.payload)
+            && let Some((artifacts, client)) = self.artifacts.get().zip(message.publisher.clone())
+        {
+            Arc::clone(artifacts).stream(client, request);
+        }
+    }
+
+    /// Fills in the job document of a notification. The text before it can come from the device, and gets no URL.
+    pub(crate) fn fill_notification(&self, message: &mut Message) {
+        const FIELD: &str = "\"jobDocument\":{";
+        if message.topic.ends_with("/jobs/notify-next")
+            && message.topic.starts_with("$aws/things/")
+            && let Some(artifacts) = self.artifacts.get()
+            && let Ok(Some((head, document))) =
+                str::from_utf8(&message.payload).map(|text| text.split_once(FIELD))
+        {
+            message.payload = [head, FIELD, &artifacts.fill_urls(document)]
+                .concat()
+                .into();
+        }
+    }
+}
+
+impl Broker {
+    /// Only the first call has an effect.
+    pub fn set_extensions(&self, rules: Arc<dyn Rules>, artifacts: Arc<dyn Artifacts>) {
+        self.common.extensions.rules.get_or_init(|| rules);
+        self.common.extensions.artifacts.get_or_init(|| artifacts);
+    }
+
+    /// Returns the principal and address of the local connection that published a message.
+    pub fn publisher_of(&self, message: &Message) -> Option<(String, IpAddr)> {
+        let mailbox = self
+            .connections
+            .connected
+            .get(message.publisher.as_ref()?)?;
+        let state = mailbox.lock_as(message.publisher_epoch()?)?;
+        state
+            .connection
+            .as_ref()
+            .map(|connection| (connection.principal.to_string(), connection.address.ip()))
+    }
+}

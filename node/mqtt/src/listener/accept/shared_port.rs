@@ -1,0 +1,64 @@
+//! Separates MQTT, WebSocket and HTTPS on one TLS port.
+
+use std::net::SocketAddr;
+
+use tokio::{
+    io::AsyncBufReadExt as _,
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, mpsc},
+    time::timeout,
+};
+use tokio_rustls::server::TlsStream;
+use tokio_util::task::TaskTracker;
+
+use super::{PendingConnection, certificates_of};
+use crate::{
+    connection::ConnectionTask, driver::Admission, peer::Transport, refusal::Refusal,
+    transport::websocket::Origins,
+};
+
+/// The first byte of an MQTT CONNECT. No HTTP request starts with it.
+const CONNECT: u8 = 0x10;
+const UPGRADE: &[u8] = b"GET /mqtt";
+
+impl<G: Admission> PendingConnection<G> {
+    /// Continues with the protocol of the first TLS record. ALPN does not suffice, because WebSocket and HTTPS share a name.
+    pub(super) async fn dispatch(
+        mut self,
+        mut stream: TlsStream<TcpStream>,
+        (origins, https): (Origins, mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>),
+        (tasks, permit): (&TaskTracker, OwnedSemaphorePermit),
+    ) -> Option<()> {
+        let (certificates, limit) = (certificates_of(&stream), self.edge.limits.connect_timeout);
+        match self
+            .unless_evicted(timeout(limit, stream.fill_buf()))
+            .await?
+        {
+            Ok(Ok([CONNECT, ..])) => {
+                tasks.spawn(ConnectionTask::new(
+                    Box::pin(self.open(stream, certificates)),
+                    permit,
+                ));
+            },
+            Ok(Ok([]) | Err(_)) => {
+                return self.refused(Refusal::Abandoned, &"before its first request");
+            },
+            Ok(Ok(first)) if first.starts_with(UPGRADE) => {
+                self.transport = Transport::Wss;
+                let (stream, arrival) = Box::pin(self.accept_websocket(stream, &origins)).await?;
+                tasks.spawn(ConnectionTask::new(
+                    Box::pin(arrival.open(stream, certificates)),
+                    permit,
+                ));
+            },
+            Ok(Ok(_)) => match self.unless_evicted(timeout(limit, https.reserve())).await? {
+                Ok(Ok(slot)) => slot.send((stream, self.address)),
+                Ok(Err(_)) | Err(_) => {
+                    return self.refused(Refusal::Busy, &"too many HTTPS connections");
+                },
+            },
+            Err(elapsed) => return self.refused(Refusal::Timeout, &elapsed),
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,211 @@
+//! Copies artifact files between nodes. Every node fetches every file, so that any gateway serves downloads from its own disk.
+
+use std::{io, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle};
+use umbel_core::{
+    artifacts::Artifact,
+    catalog::{self, Catalog, Change, ChangeError},
+    ids::NodeId,
+    time::Timestamp,
+};
+
+use super::files::Digest;
+use crate::{
+    catalog::Refused,
+    cluster::{ClusterService, rpc::NodeRpc},
+    json::spec_fields,
+};
+
+const COPIES: usize = 3;
+const CHUNK_BYTES: u64 = 256 << 10;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_mins(5);
+const SYNC_PERIOD: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadArtifact {
+    pub(crate) digest: Digest,
+    pub(crate) offset: u64,
+    pub(crate) length: u64,
+}
+
+impl NodeRpc for ReadArtifact {
+    type Reply = Bytes;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Bytes, String> {
+        let range = self.offset..self.offset.saturating_add(self.length.min(CHUNK_BYTES));
+        let read = cluster
+            .0
+            .artifacts
+            .files
+            .read(&self.digest, vec![range])
+            .await;
+        Ok(read
+            .map_err(|error| error.to_string())?
+            .pop()
+            .unwrap_or_default())
+    }
+}
+
+/// Succeeds once the node has the file on its disk.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct FetchArtifact {
+    pub(crate) digest: Digest,
+    pub(crate) size: u64,
+}
+
+impl From<&Artifact> for FetchArtifact {
+    fn from(artifact: &Artifact) -> Self {
+        Self {
+            digest: artifact.sha256,
+            size: artifact.size,
+        }
+    }
+}
+
+impl NodeRpc for FetchArtifact {
+    type Reply = bool;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<bool, String> {
+        self.fetch(cluster).await?;
+        cluster
+            .0
+            .artifacts
+            .files
+            .touch(&self.digest)
+            .await
+            .map(|()| true)
+            .map_err(|error| error.to_string())
+    }
+}
+
+impl FetchArtifact {
+    async fn fetch(self, cluster: &ClusterService) -> Result<(), String> {
+        let (Self { digest, size }, store) = (self, &cluster.0.artifacts);
+        let _turn = store.fetching.lock().await;
+        if store.files.size(&digest).await == Some(size) {
+            return Ok(());
+        }
+        let mut errors = String::new();
+        for peer in cluster.peer_ids() {
+            let chunks = stream::iter(0..size.div_ceil(CHUNK_BYTES)).then(|index| async move {
+                let offset = index * CHUNK_BYTES;
+                cluster
+                    .call(
+                        peer,
+                        ReadArtifact {
+                            digest,
+                            offset,
+                            length: size - offset,
+                        },
+                        CHUNK_TIMEOUT,
+                    )
+                    .await
+                    .map_err(io::Error::other)
+            });
+            match store.files.write(&digest, chunks.boxed()).await {
+                Ok(_) => return Ok(()),
+                Err(error) => errors = format!("{errors}; node {peer}: {error}"),
+            }
+        }
+        Err(format!(
+            "cannot get the file of {size} bytes with the SHA-256 {}: upload it with `umbel ctl artifact upload`{errors}",
+            hex::encode(digest)
+        ))
+    }
+
+    /// Succeeds once `count` of these nodes have the file.
+    async fn copy_to(
+        self,
+        cluster: &ClusterService,
+        nodes: Vec<NodeId>,
+        count: usize,
+    ) -> Result<(), String> {
+        let mut results = stream::iter(nodes)
+            .map(|node| async move { (node, cluster.call(node, self, FETCH_TIMEOUT).await) })
+            .buffer_unordered(COPIES);
+        let (mut copies, mut cause) = (0, "too few nodes are running".to_owned());
+        while copies < count {
+            match results.next().await {
+                Some((_, Ok(_))) => copies += 1,
+                Some((node, Err(error))) => cause = format!("node {node}: {error}"),
+                None => {
+                    return Err(format!(
+                        "the file is on {copies} of {count} required nodes: {cause}"
+                    ));
+                },
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Puts the file of a changed artifact on three nodes, or on all nodes of a smaller cluster.
+pub(crate) async fn replicate(
+    cluster: &ClusterService,
+    catalog: &Catalog,
+    change: &Change,
+) -> Result<(), Refused> {
+    change.check_release(cluster.0.nodes.oldest_release())?;
+    let artifact = match catalog::decide(catalog, change, 0, Timestamp::default())? {
+        catalog::Decision::Put(resource) => Artifact::from_spec(&spec_fields(&resource)).ok(),
+        catalog::Decision::Keep(_) => catalog.artifact(&change.name),
+        catalog::Decision::Delete => None,
+    };
+    let Some(artifact) = artifact else {
+        return Ok(());
+    };
+    let nodes = [vec![cluster.0.nodes.me()], cluster.peer_ids()].concat();
+    let count = cluster
+        .0
+        .control_plane
+        .map()
+        .members()
+        .count()
+        .clamp(1, COPIES);
+    FetchArtifact::from(&artifact)
+        .copy_to(cluster, nodes, count)
+        .await
+        .map_err(|why| ChangeError::State(why).into())
+}
+
+/// Makes sure that `heir` has the files of this node, which is being removed.
+pub(crate) async fn hand_over(cluster: &ClusterService, heir: NodeId) -> Result<(), String> {
+    for artifact in cluster.0.artifacts.all() {
+        if cluster.0.artifacts.has(&artifact).await {
+            cluster
+                .call(heir, FetchArtifact::from(&artifact), FETCH_TIMEOUT)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Starts the task that fetches missing files and deletes unused ones.
+pub fn start(cluster: &ClusterService) -> TaskHandle {
+    Task::new("artifact_sync")
+        .every(SYNC_PERIOD)
+        .spawn(cluster.clone(), |cluster| {
+            Box::pin(async move {
+                let (store, mut result) = (&cluster.0.artifacts, Ok(Next::Scheduled));
+                for artifact in store.all() {
+                    if let Err(error) = FetchArtifact::from(&artifact).fetch(cluster).await {
+                        result = Err(TaskError::Failed(error));
+                    }
+                }
+                // A stale catalog lacks new artifacts.
+                if umbel_mqtt::broker::CatalogLease::is_current(cluster.0.access.as_ref()) {
+                    store
+                        .files
+                        .delete_unused(store.all().iter().map(|artifact| artifact.sha256).collect())
+                        .await
+                        .map_err(|error| TaskError::Failed(error.to_string()))?;
+                }
+                result
+            })
+        })
+}

@@ -1,0 +1,137 @@
+//! Looks up the variables that a client's policy uses. Most policies use none that need it.
+
+use std::{net::IpAddr, sync::Arc};
+
+use rustls::pki_types::CertificateDer;
+use umbel_actors::Refused;
+use umbel_core::policy::{Compiled, Variable};
+use umbel_mqtt::authenticate::{ConnectedClient, Credentials};
+use umbel_pki::certificate_fields;
+
+use super::AccessControl;
+
+/// The network properties of a client.
+#[derive(Clone, Copy, Debug)]
+pub struct Source<'a> {
+    pub address: IpAddr,
+    /// Leaf first. Empty without a client certificate.
+    pub chain: &'a [CertificateDer<'static>],
+}
+
+impl Source<'_> {
+    /// Binds the missing variables. `other` supplies those that the source does not have. A variable without a known value stays
+    /// unresolved.
+    fn bind(
+        self,
+        policy: Arc<Compiled>,
+        other: &dyn Fn(&str, Variable<'_>) -> Option<Vec<String>>,
+    ) -> Arc<Compiled> {
+        let Some(mut context) = policy
+            .unresolved()
+            .next()
+            .and_then(|_| policy.context())
+            .cloned()
+        else {
+            return policy;
+        };
+        let fields = self
+            .chain
+            .first()
+            .map(certificate_fields)
+            .unwrap_or_default();
+        let resolved = policy.unresolved().filter_map(|name| {
+            let variable = Variable::parse(name)?;
+            let values = if let Variable::Certificate { field, skip, take } = variable {
+                let all = fields.iter().filter(|(known, _)| known == field);
+                all.skip(skip)
+                    .take(take)
+                    .map(|(_, value)| value.clone())
+                    .collect()
+            } else if variable == Variable::SourceIp {
+                vec![
+                    Some(self.address)
+                        .filter(|address| !address.is_unspecified())?
+                        .to_canonical()
+                        .to_string(),
+                ]
+            } else {
+                other(name, variable)?
+            };
+            Some((Arc::clone(name), values))
+        });
+        context.resolved.extend(resolved);
+        policy.rebind(&context)
+    }
+}
+
+impl AccessControl {
+    /// Resolves the variables for a connect or an HTTPS request.
+    pub(super) async fn resolve_variables(
+        &self,
+        policy: Arc<Compiled>,
+        source: Source<'_>,
+        connect: Option<Credentials<'_>>,
+    ) -> Result<Arc<Compiled>, Refused> {
+        let needs_record = policy
+            .unresolved()
+            .any(|name| Variable::parse(name).is_some_and(Variable::is_in_record));
+        let attributes = match policy.context().and_then(|context| context.thing.as_ref()) {
+            Some(thing) if needs_record => {
+                self.registry
+                    .get()
+                    .ok_or(Refused::Stopping)?
+                    .attributes(thing)
+                    .await?
+            },
+            Some(_) | None => None,
+        };
+        let will = connect.and_then(|connect| connect.will_topic);
+        Ok(source.bind(policy, &|_, variable| {
+            Some(if variable == Variable::ConnectAttributes {
+                let persistent = connect
+                    .filter(|connect| connect.is_persistent)
+                    .map(|_| "PersistentConnect");
+                persistent
+                    .into_iter()
+                    .chain(will.map(|_| "LastWill"))
+                    .map(str::to_owned)
+                    .collect()
+            } else if variable == Variable::LastWillTopic {
+                will.iter().map(|topic| format!("topic/{topic}")).collect()
+            } else {
+                attributes
+                    .iter()
+                    .filter_map(|attributes| variable.read(attributes))
+                    .cloned()
+                    .collect()
+            })
+        }))
+    }
+}
+
+/// Resolves the variables for an open connection, without I/O. Returns `None` if the client must reconnect for a lookup.
+pub(super) fn carry_over(
+    policy: Arc<Compiled>,
+    client: ConnectedClient<'_>,
+) -> Option<Arc<Compiled>> {
+    let source = Source {
+        address: client.address,
+        chain: client.certificates.unwrap_or_default(),
+    };
+    let policy = source.bind(policy, &|name, _| {
+        Some(
+            client
+                .policy
+                .context()?
+                .values(name)?
+                .into_iter()
+                .map(str::to_owned)
+                .collect(),
+        )
+    });
+    Some(policy).filter(|policy| {
+        policy
+            .unresolved()
+            .all(|name| client.policy.unresolved().any(|old| old == name))
+    })
+}

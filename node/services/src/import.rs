@@ -1,0 +1,224 @@
+//! Stores the things, shadows and certificates that `umbel import aws` has read. Each step is idempotent.
+
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use umbel_actors::{CertificateError, ports::BoxFuture};
+use umbel_core::{
+    certificates::{Certificate, Status},
+    cluster::Release,
+    ids::{DeviceId, Name, ShadowName},
+    shadow::{self, Origin, Reply, ShadowKind},
+};
+
+use crate::{
+    Services, catalog,
+    certificates::{Refused, policies},
+    devices::{ensure_listed, validate_attributes},
+    error::{Kind, ServiceError},
+};
+
+const CONCURRENCY: usize = 64;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Item {
+    Thing {
+        name: DeviceId,
+        r#type: Option<String>,
+        attributes: BTreeMap<String, String>,
+        groups: Vec<Name>,
+    },
+    /// `document` is the response of `GetThingShadow`.
+    Shadow {
+        thing: DeviceId,
+        name: Option<ShadowName>,
+        document: String,
+    },
+    Certificate {
+        pem: String,
+        status: String,
+        thing: Option<DeviceId>,
+        policies: Vec<Name>,
+    },
+}
+
+/// Returns the reason for each item that was rejected. Fails if the caller should retry.
+pub fn store<'a>(
+    services: &'a Services,
+    items: Vec<Value>,
+    by: &'a str,
+) -> BoxFuture<'a, Result<Vec<Option<String>>, ServiceError>> {
+    Box::pin(async move {
+        if services.cluster.0.nodes.oldest_release() < Release::V0_3 {
+            return Err(rejected("an import needs release 0.3 on every node"));
+        }
+        let results = stream::iter(items).map(|item| async move {
+            match Box::pin(store_item(services, item, by)).await {
+                Err(error)
+                    if error.kind.status().is_server_error()
+                        || error.kind == Kind::TooManyRequests =>
+                {
+                    Err(error)
+                },
+                result => Ok(result.err().map(|error| {
+                    error
+                        .detail
+                        .unwrap_or_else(|| error.kind.title().to_owned())
+                })),
+            }
+        });
+        results.buffered(CONCURRENCY).try_collect().await
+    })
+}
+
+fn rejected(why: impl std::fmt::Display) -> ServiceError {
+    ServiceError::new(Kind::Conflict).with_detail(why.to_string())
+}
+
+async fn store_item(services: &Services, item: Value, by: &str) -> Result<(), ServiceError> {
+    match serde_json::from_value(item).map_err(rejected)? {
+        Item::Thing {
+            name,
+            r#type,
+            attributes,
+            groups,
+        } => store_thing(services, &name, r#type, (&attributes, &groups)).await,
+        Item::Shadow {
+            thing,
+            name,
+            document,
+        } => {
+            let request = shadow::Request {
+                shadow: name.map_or(ShadowKind::Classic, ShadowKind::Named),
+                verb: shadow::Verb::Update,
+                payload: document.into(),
+                origin: Origin::Import,
+            };
+            let Reply::Rejected(rejection) = services.devices.shadow(&thing, request).await? else {
+                return Ok(());
+            };
+            Err(match rejection.error.code {
+                409 => rejected(
+                    "the shadow has changed in Umbel, and its version is not lower than in the source",
+                ),
+                429 | 500.. => ServiceError::new(Kind::Overloaded),
+                _ => rejected(rejection.error.message),
+            })
+        },
+        Item::Certificate {
+            pem,
+            status,
+            thing,
+            policies,
+        } => {
+            let wanted = Certificate {
+                status: status.parse().map_err(rejected)?,
+                device: thing,
+                policies,
+                origin: Certificate::IMPORTED.to_owned(),
+                ..services.certificates.read(&pem).map_err(rejected)?
+            };
+            if let Some(thing) = wanted
+                .device
+                .as_ref()
+                .filter(|_| wanted.status == Status::Active)
+            {
+                services
+                    .devices
+                    .get(thing)
+                    .await?
+                    .ok_or_else(|| rejected(format!("its thing {thing} was not imported")))?;
+            }
+            store_certificate(services, wanted, by)
+                .await
+                .map_err(certificate_error)
+        },
+    }
+}
+
+async fn store_thing(
+    services: &Services,
+    name: &DeviceId,
+    r#type: Option<String>,
+    (attributes, groups): (&BTreeMap<String, String>, &[Name]),
+) -> Result<(), ServiceError> {
+    let current = services.devices.get(name).await?;
+    let before = current
+        .as_ref()
+        .map(|device| device.record.attributes.clone())
+        .unwrap_or_default();
+    let replaced: BTreeMap<_, _> = before
+        .free
+        .keys()
+        .chain(attributes.keys())
+        .map(|key| (key, attributes.get(key)))
+        .collect();
+    let patch = json!({"type": r#type, "attributes": replaced, "groups": groups})
+        .to_string()
+        .into();
+    let after = before.patched(&patch).map_err(rejected)?;
+    validate_attributes(services, &before, &after)?;
+    let written = match current {
+        None => {
+            services
+                .devices
+                .create(name, crate::devices::as_patch(&after).to_string().into())
+                .await
+        },
+        Some(device) if before == after => Ok(device),
+        Some(_) => services.devices.patch(name, patch, None).await,
+    };
+    Ok(ensure_listed(services, name, written).await.map(drop)?)
+}
+
+fn certificate_error(error: Refused) -> ServiceError {
+    match error {
+        Refused::Certificate(CertificateError::Refused(why)) => why.into(),
+        Refused::List(why) if !matches!(why, catalog::Refused::Rejected(_)) => {
+            ServiceError::new(Kind::Overloaded).with_detail(why.to_string())
+        },
+        Refused::Certificate(_)
+        | Refused::List(_)
+        | Refused::NotFound(_)
+        | Refused::Malformed(_) => rejected(error),
+    }
+}
+
+async fn store_certificate(
+    services: &Services,
+    mut wanted: Certificate,
+    by: &str,
+) -> Result<(), Refused> {
+    let certificates = &services.certificates;
+    wanted.policies.sort_unstable();
+    for policy in &wanted.policies {
+        if !policies::versions(services, policy)
+            .is_some_and(|(_, versions)| versions.is_attachable())
+        {
+            policies::mark_attached(services, policy, by).await?;
+        }
+    }
+    if let Some(mut known) = certificates.get(wanted.id).await? {
+        if known.device != wanted.device {
+            known = certificates.assign(known, wanted.device.clone()).await?;
+        }
+        if known.policies != wanted.policies {
+            known = certificates.govern(known, wanted.policies.clone()).await?;
+        }
+        if known.status == wanted.status && known.origin == wanted.origin {
+            return Ok(());
+        }
+    }
+    let (status, stored) = (wanted.status, certificates.register(wanted).await?);
+    if stored.status == status {
+        Ok(())
+    } else {
+        Err(Refused::Malformed(format!(
+            "the certificate is {} in Umbel",
+            stored.status
+        )))
+    }
+}

@@ -1,0 +1,106 @@
+//! The counters of rules.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use metrics::{Counter, counter, describe_counter};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use umbel_core::{ids::Name, rules::Failure, time::Timestamp};
+
+use crate::{
+    cluster::{ClusterService, rpc::NodeRpc},
+    sinks::Gathered,
+};
+
+const MATCHES: &str = "umbel_rule_matches_total";
+const FAILURES: &str = "umbel_rule_failures_total";
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) fn describe() {
+    describe_counter!(
+        MATCHES,
+        "Messages that passed the topic filter and the WHERE clause of a rule, by rule"
+    );
+    describe_counter!(FAILURES, "Failed statements and actions, by rule");
+}
+
+/// Counts since the start of each node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RuleStatus {
+    /// Messages whose topic matched.
+    pub messages: u64,
+    pub matches: u64,
+    pub failures: u64,
+    pub last_failure: Option<(Timestamp, String)>,
+}
+
+pub(super) struct Meter {
+    status: Mutex<RuleStatus>,
+    matches: Counter,
+    failures: Counter,
+}
+
+impl Meter {
+    pub(super) fn new(rule: &Name) -> Self {
+        let [matches, failures] =
+            [MATCHES, FAILURES].map(|metric| counter!(metric, "rule" => rule.to_string()));
+        Self {
+            status: Mutex::default(),
+            matches,
+            failures,
+        }
+    }
+
+    pub(super) fn record_message(&self, is_match: bool) {
+        self.matches.increment(is_match.into());
+        let mut status = self.status.lock();
+        status.messages += 1;
+        status.matches += u64::from(is_match);
+    }
+
+    pub(super) fn record_failure(&self, failure: &Failure, at: Timestamp) {
+        self.failures.increment(1);
+        let mut status = self.status.lock();
+        status.failures += 1;
+        status.last_failure = Some((
+            at,
+            format!("{}: {}", failure.failed_action, failure.error_message),
+        ));
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetRuleStatuses;
+
+impl NodeRpc for GetRuleStatuses {
+    type Reply = Vec<(Name, RuleStatus)>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        Ok(cluster
+            .0
+            .rules
+            .rules
+            .load()
+            .by_name
+            .values()
+            .map(|active| (active.name.clone(), active.meter.status.lock().clone()))
+            .collect())
+    }
+}
+
+/// Sums the counters of all nodes.
+pub async fn statuses(cluster: &ClusterService) -> Gathered<BTreeMap<Name, RuleStatus>> {
+    let replies = cluster.call_all(GetRuleStatuses, TIMEOUT).await;
+    let mut found = BTreeMap::<Name, RuleStatus>::new();
+    for (name, status) in replies.by_node.into_iter().flat_map(|(_, all)| all) {
+        let sum = found.entry(name).or_default();
+        sum.messages += status.messages;
+        sum.matches += status.matches;
+        sum.failures += status.failures;
+        sum.last_failure = sum.last_failure.take().max(status.last_failure);
+    }
+    Gathered {
+        found,
+        missing: replies.missing,
+    }
+}
