@@ -123,7 +123,55 @@ impl Number<'_> {
         }
     }
 
+    /// Returns the digits of a short number, and how many of them follow the point.
+    fn scaled(&self) -> Option<(i64, usize)> {
+        let unsigned = self.0.trim_start_matches('-');
+        let (mut digits, mut places) = (0_i64, 0);
+        for (index, byte) in unsigned.bytes().enumerate() {
+            match byte {
+                b'0'..=b'9' if index < 18 => digits = digits * 10 + i64::from(byte - b'0'),
+                b'.' => places = unsigned.len() - index - 1,
+                _ => return None,
+            }
+        }
+        Some((
+            if self.0.starts_with('-') {
+                -digits
+            } else {
+                digits
+            },
+            places,
+        ))
+    }
+
+    /// Avoids big integers, which cost as much as the rest of a typical rule. `None` if it needs them.
+    fn calculate_short(&self, operation: Arithmetic, other: &Self) -> Option<Self> {
+        let (left, right) = (self.scaled()?, other.scaled()?);
+        let places = left.1.max(right.1);
+        let align =
+            |(digits, own): (i64, usize)| (own..places).try_fold(digits, |n, _| n.checked_mul(10));
+        let (digits, places) = match operation {
+            Arithmetic::Add => (align(left)?.checked_add(align(right)?)?, places),
+            Arithmetic::Subtract => (align(left)?.checked_sub(align(right)?)?, places),
+            Arithmetic::Multiply => (left.0.checked_mul(right.0)?, left.1 + right.1),
+            Arithmetic::Divide | Arithmetic::Remainder => return None,
+        };
+        let width = places + 1 + usize::from(digits < 0);
+        let mut text = format!("{digits:0width$}");
+        if places > 0 {
+            let point = text.len() - places;
+            text.truncate(text.trim_end_matches('0').len().max(point + 1));
+            text.insert(point, '.');
+        }
+        Some(Self(text.into()))
+    }
+
     pub(super) fn calculate(&self, operation: Arithmetic, other: &Self) -> Option<Self> {
+        self.calculate_short(operation, other)
+            .or_else(|| self.calculate_long(operation, other))
+    }
+
+    fn calculate_long(&self, operation: Arithmetic, other: &Self) -> Option<Self> {
         let (left, right, is_integer) = (
             self.exact()?,
             other.exact()?,
@@ -150,5 +198,25 @@ impl Number<'_> {
             },
         };
         Some(Self::new(&result, is_integer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const NUMBER: &str = r"-?(0|[1-9][0-9]{0,10})(\.[0015-9]{1,10})?";
+
+    proptest! {
+        #[test]
+        fn short_and_long_calculations_agree(left in NUMBER, right in NUMBER) {
+            let (left, right) = (Number(left.into()), Number(right.into()));
+            for operation in [Arithmetic::Add, Arithmetic::Subtract, Arithmetic::Multiply] {
+                let expected = left.calculate_long(operation, &right).unwrap();
+                prop_assert_eq!(left.calculate(operation, &right).unwrap().0, expected.0);
+            }
+        }
     }
 }

@@ -45,7 +45,7 @@ impl<'a> Visitor<'a> for Fields {
     }
 
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut fields = Vec::with_capacity(if self.depth == 0 { 16 } else { 0 });
+        let mut fields = Vec::with_capacity(if self.depth == 0 { 24 } else { 0 });
         while let Some((Text(name), raw)) = map.next_entry::<_, &RawValue>()? {
             fields.push((
                 name,
@@ -89,6 +89,7 @@ impl<'a> Value<'a> {
                         .collect::<Option<_>>()?,
                 ))
             },
+            b'"' if !text.contains('\\') => text.get(1..text.len() - 1)?.into(),
             b'"' => Self::Text(serde_json::from_str::<Text<'_>>(text).ok()?.0),
             b'n' => Self::Null,
             first @ (b't' | b'f') => Self::Bool(*first == b't'),
