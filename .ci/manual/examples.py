@@ -50,6 +50,10 @@ class Validator:
         return result.stdout
 
     def _resources(self, text: str) -> None:
+        for artifact in re.findall(r"\bartifact: ([\w.-]+)", text):
+            self._umbel(
+                "ctl", "--server", self.url, "artifact", "upload", artifact, str(ROOT / "README.md"), "--version", "1"
+            )
         # `diff` validates on the node but stores nothing, so no example sink connects anywhere. Exit code 3: changes.
         self._umbel("ctl", "--server", self.url, "diff", "-f", "-", stdin=text, success=(0, 3))
 

@@ -170,7 +170,7 @@ impl IngestArgs {
         fs::create_dir_all(folder)?;
         let config = single_node_config(&folder.join("data")) + "[log]\nlevel = \"warn\"\n";
         let program = programs::sibling_program("umbel", self.umbel.as_deref())?;
-        Ok(Launcher::new(&program, folder, &config)?.start()?)
+        Launcher::new(&program, folder, &config)?.start()
     }
 
     pub(super) fn reports(&self) -> u64 {

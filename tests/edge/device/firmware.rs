@@ -127,6 +127,20 @@ fn a_job_has_a_signed_url_and_needs_the_new_version(node: &Member, image: &[u8])
     wait_for(node, "rollouts/by-url/executions", "not the new version");
 }
 
+fn the_first_failure_stops_the_rollout(node: &Member, devices: &[&str]) {
+    roll_out(node, "bad", "v3", devices);
+    wait_for(node, "rollouts/bad/status", "\"state\":\"paused\"");
+    let executions = wait_for(node, "rollouts/bad/executions", "SHA-256");
+    assert_eq!(
+        executions
+            .to_string()
+            .matches("\"status\":\"failed\"")
+            .count(),
+        1,
+        "{executions}"
+    );
+}
+
 #[test]
 fn a_rollout_survives_a_gateway_and_stops_at_a_corrupted_image() {
     let mut cluster = Cluster::with(ClusterOptions {
@@ -193,17 +207,7 @@ fn a_rollout_survives_a_gateway_and_stops_at_a_corrupted_image() {
     for file in fs::read_dir(cluster.node(1).folder().join("data/artifacts")).unwrap() {
         fs::write(file.unwrap().path(), vec![0; image.len()]).unwrap();
     }
-    roll_out(node, "bad", "v3", &devices);
-    wait_for(node, "rollouts/bad/status", "\"state\":\"paused\"");
-    let executions = wait_for(node, "rollouts/bad/executions", "SHA-256");
-    assert_eq!(
-        executions
-            .to_string()
-            .matches("\"status\":\"failed\"")
-            .count(),
-        1,
-        "{executions}"
-    );
+    the_first_failure_stops_the_rollout(node, &devices);
     for device in devices {
         assert!(fs::read(folder.join(device).join("installed")).unwrap() == image);
     }
