@@ -186,3 +186,13 @@ def test_a_second_import_brings_changes_and_keeps_newer_shadows(node, account):
     for thing, level in [("door-3", 7), ("door-4", 8)]:
         shadow = json.load(data.get_thing_shadow(thingName=thing)["payload"])
         assert (shadow["version"], shadow["state"]["desired"]) == (4, {"level": level})
+
+
+def test_deleted_certificates_are_found_on_every_page(node, account):
+    extra = [certificate(node.folder) for _ in range(1001)]
+    items = [{"certificate": {"pem": one.pem, "status": "active", "policies": ["device"]}} for one in extra]
+    for first in range(0, len(items), 100):
+        node.api("POST", "imports/aws", {"items": items[first : first + 100]})
+    account.run()
+    problems = (node.folder / "aws-import/problems.txt").read_text()
+    assert all(one.id in problems for one in extra)

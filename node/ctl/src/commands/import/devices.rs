@@ -252,7 +252,7 @@ impl Import {
         loop {
             let query: Vec<_> = [("limit", "1000".to_owned())]
                 .into_iter()
-                .chain(cursor.map(|after| ("after", after)))
+                .chain(cursor.map(|cursor| ("cursor", cursor)))
                 .collect();
             let page = self
                 .client
