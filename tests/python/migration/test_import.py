@@ -190,9 +190,9 @@ def test_a_second_import_brings_changes_and_keeps_newer_shadows(node, account):
 
 def test_deleted_certificates_are_found_on_every_page(node, account):
     extra = [certificate(node.folder) for _ in range(1001)]
-    items = [{"certificate": {"pem": one.pem, "status": "active", "policies": ["device"]}} for one in extra]
+    items = [{"certificate": {"pem": one.pem, "status": "active", "policies": ["site"]}} for one in extra]
     for first in range(0, len(items), 100):
-        node.api("POST", "imports/aws", {"items": items[first : first + 100]})
+        assert set(node.api("POST", "imports/aws", {"items": items[first : first + 100]})["errors"]) == {None}
     account.run()
     problems = (node.folder / "aws-import/problems.txt").read_text()
     assert all(one.id in problems for one in extra)
