@@ -35,6 +35,7 @@ mod interrupt;
 mod limits;
 mod measure;
 mod million;
+mod payloads;
 mod programs;
 mod run;
 mod sample;
@@ -74,6 +75,8 @@ enum Command {
     Compare(Box<compare::CompareArgs>),
     /// Connect a million devices on this machine, kill nodes, and measure the effect on the devices.
     Million(Box<million::MillionArgs>),
+    /// Measure the cost per device of a fleet that uses mutual TLS and stores telemetry.
+    Fleet(Box<million::fleet::FleetArgs>),
     /// Start a node and measure how fast it issues certificates to new devices.
     Enrol(enrol::EnrolArgs),
     /// Simulate face-recognition boxes against `umbel dev`: heartbeats, enrollment sync, and events with pictures.
@@ -104,6 +107,7 @@ fn main() -> Result<ExitCode> {
         match command {
             Command::Run(args) => return run::run(*args).await,
             Command::Million(args) => return million::run(*args).await,
+            Command::Fleet(args) => return million::fleet::run(*args).await,
             Command::Compare(args) => return until_interrupted(compare::run(*args)).await,
             Command::Cameras(args) => until_interrupted(cameras::run(*args)).await?,
             Command::Enrol(args) => until_interrupted(enrol::run(args)).await?,

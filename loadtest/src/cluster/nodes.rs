@@ -85,7 +85,7 @@ impl Nodes {
         Self::start_with(plan, "").await
     }
 
-    /// Like `start`, with additional TOML settings for the nodes that store shards.
+    /// Like `start`, with additional TOML settings.
     pub(crate) async fn start_with(plan: &Plan<'_>, settings: &str) -> Result<Self> {
         let all = plan.nodes + plan.gateways;
         let links = (0..all).map(|_| link_address(None));
@@ -107,7 +107,7 @@ impl Nodes {
             // Yield, so that a signal can cancel the startup.
             yield_now().await;
         }
-        this.add_gateways(plan, &links).await?;
+        this.add_gateways(plan, &links, settings).await?;
         this.wait_healthy(plan.nodes)
             .await
             .with_context(|| format!("logs are in {}", plan.folder.display()))?;
@@ -116,9 +116,14 @@ impl Nodes {
     }
 
     /// Starts the gateways concurrently, because there can be dozens.
-    async fn add_gateways(&mut self, plan: &Plan<'_>, links: &[String]) -> Result<()> {
+    async fn add_gateways(
+        &mut self,
+        plan: &Plan<'_>,
+        links: &[String],
+        settings: &str,
+    ) -> Result<()> {
         for n in plan.nodes..plan.nodes + plan.gateways {
-            let launcher = plan.launcher(n, links, "")?;
+            let launcher = plan.launcher(n, links, settings)?;
             let token = launcher.token(self.node(0)?.at("http")?)?;
             let seed = links.first().context("no first node")?;
             let began = Instant::now();
@@ -276,6 +281,11 @@ impl Nodes {
         self.node(n)?.at("http")
     }
 
+    /// Returns the address of a node's listener.
+    pub(crate) fn listener(&self, n: usize, name: &str) -> Result<SocketAddr> {
+        self.node(n)?.at(name)
+    }
+
     /// Kills all nodes and restarts them with their data. Returns the start time.
     pub(crate) fn restart(&mut self, plan: &Plan<'_>) -> Result<Instant> {
         self.nodes.iter_mut().try_for_each(Process::kill)?;
@@ -311,10 +321,15 @@ impl Nodes {
 
     /// Sums a counter from `/metrics` over all series and nodes.
     pub(crate) async fn counter(&self, name: &str) -> Result<f64> {
+        self.counter_with(name, "").await
+    }
+
+    /// Like `counter`, for the series whose labels contain `label`.
+    pub(crate) async fn counter_with(&self, name: &str, label: &str) -> Result<f64> {
         let mut sum = 0.0;
         for node in &self.nodes {
             let page = http::get(node.at("http")?, "/metrics").await?.text();
-            sum += http::metric(&page, name, "");
+            sum += http::metric(&page, name, label);
         }
         Ok(sum)
     }

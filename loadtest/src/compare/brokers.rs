@@ -1,7 +1,7 @@
 //! Locates and configures the brokers under comparison.
 //!
-//! They are not tuned. They run with their defaults, anonymous local access and no effective
-//! connection limit. Over TLS they require a client certificate from the comparison's CA.
+//! They are not tuned. They run with their defaults, anonymous local access, `TCP_NODELAY` and no
+//! effective connection limit. Over TLS they require a client certificate from the comparison's CA.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ use serde::Serialize;
 use tokio::process::Command;
 use umbel_testbed::single_node_config;
 
-use super::certificates::{Certificates, FLEET};
+use super::certificates::Certificates;
 use crate::programs;
 
 /// A broker that can be compared.
@@ -24,6 +24,7 @@ use crate::programs;
 pub(crate) enum Peer {
     Umbel,
     Mosquitto,
+    Flashmq,
     /// NATS with the storage that its MQTT support requires.
     Nats,
     /// Runs with its MQTT plugin.
@@ -40,6 +41,9 @@ pub(crate) struct Programs {
     /// Path of the mosquitto binary.
     #[arg(long)]
     mosquitto: Option<PathBuf>,
+    /// Path of the flashmq binary.
+    #[arg(long)]
+    flashmq: Option<PathBuf>,
     /// Path of the nats-server binary.
     #[arg(long)]
     nats: Option<PathBuf>,
@@ -53,9 +57,6 @@ pub(crate) struct Programs {
 
 /// The executable behind Debian's wrapper script.
 const RABBITMQ: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
-/// By default Umbel restricts a device to its own topics, whereas the other brokers allow all.
-const OPEN_POLICY: &str =
-    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
 
 impl Programs {
     /// Locates `umbel`, which also creates the certificates.
@@ -69,6 +70,7 @@ impl Programs {
         match peer {
             Peer::Umbel => self.umbel().map(Some),
             Peer::Mosquitto => named(&self.mosquitto, "mosquitto"),
+            Peer::Flashmq => named(&self.flashmq, "flashmq"),
             Peer::Nats => named(&self.nats, "nats-server"),
             Peer::Rumqttd => named(&self.rumqttd, "rumqttd"),
             Peer::Rabbitmq => {
@@ -89,9 +91,10 @@ pub(super) struct LaunchPlan {
 
 impl Peer {
     /// All brokers, Umbel first.
-    pub(super) const ALL: [Self; 5] = [
+    pub(super) const ALL: [Self; 6] = [
         Self::Umbel,
         Self::Mosquitto,
+        Self::Flashmq,
         Self::Nats,
         Self::Rabbitmq,
         Self::Rumqttd,
@@ -101,6 +104,7 @@ impl Peer {
         match self {
             Self::Umbel => "umbel",
             Self::Mosquitto => "mosquitto",
+            Self::Flashmq => "flashmq",
             Self::Nats => "nats-server",
             Self::Rabbitmq => "rabbitmq",
             Self::Rumqttd => "rumqttd",
@@ -130,7 +134,7 @@ impl Peer {
         let mut helper = None;
         match self {
             Self::Umbel => {
-                let text = umbel(&data, address, tls, write)?;
+                let text = umbel(&data, address, tls)?;
                 server
                     .args(["node", "--config"])
                     .arg(write("umbel.toml", text)?);
@@ -138,6 +142,11 @@ impl Peer {
             Self::Mosquitto => {
                 let text = mosquitto(port, tls);
                 server.arg("-c").arg(write("mosquitto.conf", text)?);
+            },
+            Self::Flashmq => {
+                server
+                    .arg("--config-file")
+                    .arg(write("flashmq.conf", flashmq(port, tls))?);
             },
             Self::Nats => {
                 let text = nats(&data, port, tls);
@@ -162,14 +171,9 @@ impl Peer {
     }
 }
 
-fn umbel(
-    data: &Path,
-    address: SocketAddr,
-    tls: Option<&Certificates>,
-    write: impl Fn(&str, String) -> Result<PathBuf>,
-) -> Result<String> {
+fn umbel(data: &Path, address: SocketAddr, tls: Option<&Certificates>) -> Result<String> {
     let quiet = "[log]\nlevel = \"warn\"\n";
-    let Some([ca, certificate, key]) = tls.map(Certificates::server_files) else {
+    let Some(tls) = tls else {
         let config = single_node_config(data);
         // The last listener of the file is the one for MQTT.
         let (before, after) = config
@@ -177,15 +181,10 @@ fn umbel(
             .context("a configuration with a port to choose")?;
         return Ok(format!("{before}{address}{after}{quiet}"));
     };
-    let policy = write("policy.json", OPEN_POLICY.to_owned())?;
     Ok(format!(
-        "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n{quiet}\
-         [tls]\nca = \"{ca}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\"\n\
-         [policy]\ndevice = \"{}\"\n\
-         [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"{address}\"\n\
-         identity = \"shared-certificate\"\ncertificates = [\"{FLEET}\"]\n",
+        "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n{quiet}{}",
         data.display(),
-        policy.display()
+        tls.umbel_listener(address)?
     ))
 }
 
@@ -198,7 +197,23 @@ fn mosquitto(port: u16, tls: Option<&Certificates>) -> String {
         ),
         None => String::new(),
     };
-    format!("listener {port} 127.0.0.1\nallow_anonymous true\nmax_connections -1\n{secured}")
+    format!(
+        "listener {port} 127.0.0.1\nallow_anonymous true\nmax_connections -1\nset_tcp_nodelay true\n{secured}"
+    )
+}
+
+fn flashmq(port: u16, tls: Option<&Certificates>) -> String {
+    let secured =
+        tls.map(Certificates::server_files)
+            .map_or_else(String::new, |[ca, certificate, key]| {
+                format!(
+                    "client_verification_ca_file {ca}\nfullchain {certificate}\nprivkey {key}\n"
+                )
+            });
+    format!(
+        "allow_anonymous true\nlog_level warning\nlisten {{\nprotocol mqtt\ninet_protocol ip4\n\
+         inet4_bind_address 127.0.0.1\nport {port}\ntcp_nodelay true\n{secured}}}\n"
+    )
 }
 
 fn nats(data: &Path, port: u16, tls: Option<&Certificates>) -> String {

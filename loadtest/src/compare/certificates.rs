@@ -1,6 +1,8 @@
 //! The certificates of a comparison over mutual TLS: the same for every broker, all with keys of P-256.
 
 use std::{
+    fs,
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -11,17 +13,20 @@ use tempfile::TempDir;
 use crate::assignment::Tls;
 
 /// Common name of the certificate that all devices share.
-pub(super) const FLEET: &str = "fleet";
+const FLEET: &str = "fleet";
 const SERVER_NAME: &str = "localhost";
+/// By default Umbel restricts a device to its own topics, whereas the other brokers allow all.
+const OPEN_POLICY: &str =
+    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
 
 /// A CA with a server and a device certificate. Dropping it deletes the files.
-pub(super) struct Certificates {
+pub(crate) struct Certificates {
     folder: TempDir,
 }
 
 impl Certificates {
     /// Creates the certificates with `umbel ca`.
-    pub(super) fn generate(umbel: &Path) -> Result<Self> {
+    pub(crate) fn generate(umbel: &Path) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let at = folder.path().display().to_string();
         let steps: [&[&str]; 3] = [
@@ -47,8 +52,22 @@ impl Certificates {
         ["ca.pem", "server.pem", "server.key"].map(|name| self.file(name).display().to_string())
     }
 
+    /// Returns the TOML tables of a listener `mqtts` that accepts the devices.
+    pub(crate) fn umbel_listener(&self, address: SocketAddr) -> Result<String> {
+        let [ca, certificate, key] = self.server_files();
+        let policy = self.file("policy.json");
+        fs::write(&policy, OPEN_POLICY)?;
+        Ok(format!(
+            "[tls]\nca = \"{ca}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\"\n\
+             [policy]\ndevice = \"{}\"\n\
+             [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"{address}\"\n\
+             identity = \"shared-certificate\"\ncertificates = [\"{FLEET}\"]\n",
+            policy.display()
+        ))
+    }
+
     /// Returns the TLS settings of the devices.
-    pub(super) fn device_tls(&self) -> Tls {
+    pub(crate) fn device_tls(&self) -> Tls {
         let own = self.file(FLEET);
         Tls {
             ca: self.file("ca.pem"),

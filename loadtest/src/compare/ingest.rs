@@ -6,7 +6,6 @@
 //! Decoding cannot be isolated from outside, so it is timed in this process.
 
 use std::{
-    fmt::Write as _,
     fs,
     hint::black_box,
     net::SocketAddr,
@@ -38,12 +37,11 @@ use super::{
 };
 use crate::{
     client::{Client, Target},
-    limits, programs,
+    limits,
+    payloads::{self, PAYLOAD_BYTES, VARIANTS},
+    programs,
 };
 
-const PAYLOAD_BYTES: usize = 512;
-/// Different payloads that a device sends in turn.
-const VARIANTS: usize = 64;
 /// Time for the queues and the history to drain after the last report.
 const SETTLE: Duration = Duration::from_millis(1500);
 /// Last levels of the topics, all of one length.
@@ -181,26 +179,6 @@ impl IngestArgs {
         cpu.as_secs_f64() / self.reports() as f64 * 1e6
     }
 
-    /// Builds payloads of drifting decimals, padded with strings.
-    fn payloads(&self) -> Vec<String> {
-        let payload = |variant: usize| {
-            let mut text = String::from("{");
-            for metric in 0..self.metrics as usize {
-                let hundredths = 1000 * metric + variant * (metric + 7) % 50;
-                let (whole, rest) = (hundredths / 100, hundredths % 100);
-                write!(text, r#""sensor_{metric:02}":{whole}.{rest:02},"#)
-                    .expect("writing to a String cannot fail");
-            }
-            while text.len() + 40 < PAYLOAD_BYTES {
-                write!(text, r#""label_{}":"operational","#, text.len())
-                    .expect("writing to a String cannot fail");
-            }
-            let rest = PAYLOAD_BYTES.saturating_sub(text.len() + 10);
-            format!(r#"{text}"note":"{}"}}"#, "x".repeat(rest))
-        };
-        (0..VARIANTS).map(payload).collect()
-    }
-
     /// Measures the cost of each of [`LEVELS`] in rotating order, and the rate with history.
     async fn measure_umbel(&self, round: usize) -> Result<([f64; 3], f64)> {
         let folder = tempfile::tempdir()?;
@@ -265,7 +243,10 @@ impl IngestArgs {
         level: &'static str,
     ) -> Result<Duration> {
         let pause = Duration::from_secs_f64(f64::from(self.devices) / f64::from(self.rate));
-        let (payloads, each) = (std::sync::Arc::new(self.payloads()), self.each);
+        let (payloads, each) = (
+            std::sync::Arc::new(payloads::reports(self.metrics)),
+            self.each,
+        );
         let began = Instant::now();
         let mut tasks = JoinSet::new();
         for (n, mut client) in clients.drain(..).enumerate() {
@@ -308,7 +289,10 @@ impl IngestArgs {
                 Timestamp::default(),
             )
         };
-        let messages: Vec<_> = self.payloads().into_iter().map(message).collect();
+        let messages: Vec<_> = payloads::reports(self.metrics)
+            .into_iter()
+            .map(message)
+            .collect();
         let before = thread_cpu()?;
         for (_, message) in (0..self.reports()).zip(messages.iter().cycle()) {
             let decoded = black_box(stream.decode_message(message, Author::Unverified))
@@ -328,7 +312,7 @@ impl IngestArgs {
              CREATE TABLE reports(device INTEGER, at INTEGER, payload TEXT); BEGIN",
         )?;
         let mut insert = store.prepare("INSERT INTO reports VALUES (?1, ?2, ?3)")?;
-        let payloads = self.payloads();
+        let payloads = payloads::reports(self.metrics);
         let before = thread_cpu()?;
         for (n, payload) in (1..=self.reports().cast_signed()).zip(payloads.iter().cycle()) {
             insert.execute((n % i64::from(self.devices), n, payload))?;

@@ -5,7 +5,7 @@
 
 mod basics;
 mod brokers;
-mod certificates;
+pub(crate) mod certificates;
 pub(crate) mod ingest;
 mod rules;
 mod running;

@@ -97,6 +97,13 @@ impl Figures<'_> {
                     times(&ping)
                 ),
             ),
+            Finding::informational(
+                "heartbeats over the whole run",
+                self.report
+                    .latencies
+                    .get(&Latency::Ping)
+                    .map_or_else(|| "none".to_owned(), times),
+            ),
         ]
     }
 
@@ -243,7 +250,7 @@ fn when(after: Option<Duration>) -> String {
 }
 
 /// Formats the percentiles and maximum of a distribution.
-fn times(spread: &Percentiles) -> String {
+pub(super) fn times(spread: &Percentiles) -> String {
     let Percentiles {
         p50_ms,
         p99_ms,

@@ -6,6 +6,7 @@
 //! its processes, files and kernel settings.
 
 mod findings;
+pub(crate) mod fleet;
 mod kernel;
 mod namespace;
 mod other_processes;

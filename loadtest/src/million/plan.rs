@@ -12,7 +12,7 @@ use crate::{
 
 /// Nodes that keep the shards.
 pub(super) const OWNERS: usize = 3;
-const MILLION: f64 = 1_000_000.0;
+pub(super) const MILLION: f64 = 1_000_000.0;
 /// One in this many devices goes silent, and as many must apply a change.
 pub(super) const ONE_IN: u32 = 100;
 /// The keep-alive of a device, in heartbeats: it is offline when three are missing.
@@ -33,7 +33,7 @@ const SPARE: u64 = 50;
 const NODES_MAX: usize = 64;
 /// Concurrent connects: enough to fill the batches of all shards, and few enough to keep the
 /// latency low.
-const CONNECTING_MAX: u32 = 2048;
+pub(super) const CONNECTING_MAX: u32 = 2048;
 
 /// Memory of a node without connections.
 const NODE_BYTES: u64 = 50 << 20;

@@ -23,6 +23,8 @@ pub(crate) struct Telemetry {
     pub(crate) qos: u8,
     /// `{device}` is replaced with the device ID.
     pub(crate) topic: String,
+    /// Every second device subscribes to its neighbor, instead of one checker to all devices.
+    pub(crate) pairs: bool,
 }
 
 impl Default for Telemetry {
@@ -33,6 +35,23 @@ impl Default for Telemetry {
             bytes: 512,
             qos: 1,
             topic: "loadtest/{device}/telemetry".to_owned(),
+            pairs: false,
+        }
+    }
+}
+
+/// JSON reports with QoS 1 to Umbel's built-in telemetry stream. They have no subscriber.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Reports {
+    /// Time between two reports of a device.
+    pub(crate) every: Span,
+}
+
+impl Default for Reports {
+    fn default() -> Self {
+        Self {
+            every: Span::seconds(30),
         }
     }
 }
@@ -123,6 +142,10 @@ impl ShadowUpdates {
 impl Telemetry {
     pub(super) fn check(&self) -> Result<()> {
         check_messages(self.every, self.bytes, self.qos, &self.topic)?;
+        ensure!(
+            !self.pairs || self.topic.contains("{device}"),
+            "topic: pairs need {{device}}"
+        );
         ensure!(
             (0.0..=0.5).contains(&self.jitter),
             "jitter: from 0 to 0.5, a part of `every`"

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     connections::{Flapping, Heartbeat, HeartbeatKind, Http, Silence, SlowReaders, Storm, Tls},
-    messages::{Broadcast, Desired, STAMP_BYTES, ShadowUpdates, Telemetry, Via},
+    messages::{Broadcast, Desired, Reports, STAMP_BYTES, ShadowUpdates, Telemetry, Via},
     shipped::SHIPPED,
     span::Span,
 };
@@ -43,6 +43,7 @@ pub(crate) struct Shape {
     pub(crate) tls: Tls,
     /// Numbered messages whose delivery is verified.
     pub(crate) telemetry: Option<Telemetry>,
+    pub(crate) reports: Option<Reports>,
     /// Updates of the device's own shadow (AWS topics).
     pub(crate) shadow: Option<ShadowUpdates>,
     /// A change that the fleet must apply.
@@ -73,6 +74,7 @@ impl Default for Shape {
             http: None,
             tls: Tls::default(),
             telemetry: None,
+            reports: None,
             shadow: None,
             desired: None,
             broadcast: None,
@@ -159,6 +161,17 @@ impl Shape {
         );
         if let Some(telemetry) = &self.telemetry {
             telemetry.check().context("telemetry")?;
+            ensure!(
+                !telemetry.pairs || self.http.is_none(),
+                "telemetry: pairs need MQTT"
+            );
+        }
+        if let Some(reports) = &self.reports {
+            ensure!(
+                reports.every > Span::default(),
+                "reports: every must be above 0"
+            );
+            ensure!(self.http.is_none(), "[reports] needs MQTT");
         }
         if let Some(broadcast) = &self.broadcast {
             broadcast.check().context("broadcast")?;
@@ -215,6 +228,7 @@ mod tests {
         let shape = Shape {
             http: Some(Http::default()),
             telemetry: Some(Telemetry::default()),
+            reports: Some(Reports::default()),
             shadow: Some(ShadowUpdates::default()),
             desired: Some(Desired::default()),
             broadcast: Some(Broadcast::default()),

@@ -5,7 +5,7 @@ use super::{
     broadcast::Broadcast,
     churn::{Churn, ChurnKind},
     desired::Desired,
-    heartbeats::Heartbeats,
+    reports::Reports,
     shadow::Shadow,
     silence::Silence,
     telemetry::Telemetry,
@@ -23,7 +23,7 @@ pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
     let is_heard = shape.http.as_ref().is_none_or(shape::Http::has_subscribers);
     if !is_heard {
         let every = shape.heartbeat.every.micros();
-        activities.push(Box::new(Heartbeats::new(every, 0, assignment)));
+        activities.push(Box::new(Reports::http_heartbeats(every, 0, assignment)));
     }
     let beats = (beat != HeartbeatKind::Ping && is_heard).then(|| shape::Telemetry {
         every: shape.heartbeat.every,
@@ -31,10 +31,19 @@ pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
         bytes: shape::STAMP_BYTES,
         qos: u8::from(beat != HeartbeatKind::Qos0),
         topic: "loadtest/{device}/heartbeat".to_owned(),
+        pairs: false,
     });
     for settings in beats.into_iter().chain(shape.telemetry.clone()) {
         let index = activities.len() as u8;
         activities.push(Box::new(Telemetry::new(settings, index, assignment)));
+    }
+    if let Some(reports) = &shape.reports {
+        let index = activities.len() as u8;
+        activities.push(Box::new(Reports::telemetry(
+            reports.every.micros(),
+            index,
+            assignment,
+        )));
     }
     // Must precede the shadow activity, which consumes every shadow response.
     if let Some(settings) = shape.desired.clone() {

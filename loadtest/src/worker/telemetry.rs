@@ -85,7 +85,12 @@ impl Activity for Telemetry {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         let every = self.settings.every.micros();
         let devices = 0..self.devices.len();
-        for device in devices.filter(|device| assignment.is_steady(*device as u32)) {
+        let (pairs, count) = (self.settings.pairs, assignment.devices());
+        let has_partner = |device: u32| {
+            device.is_multiple_of(2) && device + 1 < count && assignment.is_steady(device + 1)
+        };
+        let publishes = |device| assignment.is_steady(device) && (!pairs || has_partner(device));
+        for device in devices.filter(|device| publishes(*device as u32)) {
             let turn = first_due(at, every);
             let due = self.jittered(turn).max(at);
             let device = &mut self.devices[device];
@@ -98,7 +103,7 @@ impl Activity for Telemetry {
     }
 
     fn needs_checker(&self) -> bool {
-        true
+        !self.settings.pairs
     }
 
     fn due(&self, client: u32) -> Micros {
@@ -135,8 +140,14 @@ impl Activity for Telemetry {
     }
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
-        if client == names.checker() {
-            filters.push(Names::filter(&self.settings.topic));
+        match (self.settings.pairs, client == names.checker()) {
+            (false, true) => filters.push(Names::filter(&self.settings.topic)),
+            (true, false) if client % 2 == 1 => {
+                let mut topic = String::new();
+                names.fill(&self.settings.topic, client - 1, &mut topic);
+                filters.push(topic);
+            },
+            _ => {},
         }
     }
 

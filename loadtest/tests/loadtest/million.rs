@@ -93,3 +93,22 @@ fn an_interrupted_run_reports_partial_results_as_incomplete() {
     assert_eq!(report["phases"][0]["name"], "hold", "{report:#}");
     assert_eq!(report["connected"], 100, "{report:#}");
 }
+
+#[test]
+fn a_fleet_over_mutual_tls_has_every_acknowledged_report_in_history() {
+    let folder = tempfile::tempdir().unwrap();
+    let report = folder.path().join("report.json");
+    let output = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
+        .args("fleet --devices 100 --shards 3 --every 1s --hold 2s --json".split(' '))
+        .arg(&report)
+        .stdin(Stdio::null())
+        .output()
+        .unwrap();
+    let report = std::fs::read(report).unwrap_or_else(|_| panic!("{output:?}"));
+    let report: Value = serde_json::from_slice(&report).unwrap();
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    assert!(
+        findings.any(|one| one["what"] == "reports in history" && one["kept"] == true),
+        "{report:#}"
+    );
+}

@@ -304,3 +304,14 @@ fn devices_resume_their_own_tls_sessions_only_if_enabled() {
         assert_eq!(count(&report, "resumed"), due, "{report:#}");
     }
 }
+
+#[test]
+fn in_pairs_half_of_the_devices_publish_and_each_message_arrives_once() {
+    let shape = "devices = 11\nduration = \"2s\"\n[telemetry]\nevery = \"500ms\"\njitter = 0.0\npairs = true";
+    let (_, report) = run_shape(&Stub::start(Fault::None), shape, &[]);
+    assert_eq!(
+        ["received", "doubled", "lost"].map(|name| count(&report, name)),
+        [20, 0, 0],
+        "{report:#}"
+    );
+}

@@ -1,45 +1,57 @@
-//! Heartbeats posted to a per-device HTTP route. They have no subscriber, so only the response is
-//! checked.
+//! JSON reports and HTTP heartbeats. They have no subscriber, so only the acknowledgment is checked.
 
 use super::{
     activity::{Activity, ClientContext},
     clock::{Micros, NEVER},
-    names::Names,
+    names::{DEVICE, Names},
     packet::Message,
     pending::PendingAck,
     stats::Stats,
     wheel::first_due,
 };
-use crate::assignment::Assignment;
+use crate::{assignment::Assignment, measure::Count, payloads};
 
 /// A heartbeat body of typical size.
-const HEARTBEAT_BODY: &[u8] = br#"{"status":"operational","metrics":{"cpu_percent":45.2,"memory_percent":62.1,"temperature_c":52.0}}"#;
+const HEARTBEAT_BODY: &str = r#"{"status":"operational","metrics":{"cpu_percent":45.2,"memory_percent":62.1,"temperature_c":52.0}}"#;
 
-pub(super) struct Heartbeats {
+pub(super) struct Reports {
     every: Micros,
     /// Index of this activity in the worker.
     index: u8,
-    /// Time of each device's next heartbeat.
+    /// Time of each device's next message.
     due: Vec<Micros>,
     finish: Micros,
     under_way: u64,
-    device: String,
+    topic_template: &'static str,
+    topic: String,
+    /// Sent in turn.
+    payloads: Vec<String>,
 }
 
-impl Heartbeats {
-    pub(super) fn new(every: Micros, index: u8, assignment: &Assignment) -> Self {
+impl Reports {
+    pub(super) fn telemetry(every: Micros, index: u8, assignment: &Assignment) -> Self {
+        Self {
+            topic_template: "umbel/devices/{device}/telemetry",
+            payloads: payloads::reports(10),
+            ..Self::http_heartbeats(every, index, assignment)
+        }
+    }
+
+    pub(super) fn http_heartbeats(every: Micros, index: u8, assignment: &Assignment) -> Self {
         Self {
             every,
             index,
             due: vec![NEVER; assignment.devices() as usize],
             finish: NEVER,
             under_way: 0,
-            device: String::new(),
+            topic_template: DEVICE,
+            topic: String::new(),
+            payloads: vec![HEARTBEAT_BODY.to_owned()],
         }
     }
 }
 
-impl Activity for Heartbeats {
+impl Activity for Reports {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         for (device, due) in self.due.iter_mut().enumerate() {
             if assignment.is_steady(device as u32) {
@@ -70,9 +82,15 @@ impl Activity for Heartbeats {
         };
         *due += self.every;
         self.under_way += 1;
-        self.device.clear();
-        turn.names.write(turn.client, &mut self.device);
-        turn.publish(&self.device, 1, HEARTBEAT_BODY, promise);
+        let nth = (*due / self.every) as usize + turn.client as usize;
+        turn.names
+            .fill(self.topic_template, turn.client, &mut self.topic);
+        turn.publish(
+            &self.topic,
+            1,
+            self.payloads[nth % self.payloads.len()].as_bytes(),
+            promise,
+        );
     }
 
     fn filters(&self, _client: u32, _names: &Names, _filters: &mut Vec<String>) {}
@@ -95,5 +113,12 @@ impl Activity for Heartbeats {
         self.under_way == 0 && self.due.iter().all(|due| *due >= self.finish)
     }
 
-    fn finalize(&mut self, _stats: &mut Stats, _now: Micros) {}
+    fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
+        for due in &self.due {
+            stats.add(
+                Count::Overdue,
+                self.finish.saturating_sub(*due).div_ceil(self.every),
+            );
+        }
+    }
 }

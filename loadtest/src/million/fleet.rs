@@ -1,0 +1,221 @@
+//! `umbel-loadtest fleet`: measures the cost of devices that use mutual TLS and store telemetry.
+
+use std::{net::Ipv4Addr, path::PathBuf, process::ExitCode, time::Duration};
+
+use anyhow::{Result, ensure};
+use clap::{Args, value_parser};
+
+use super::{
+    findings::times,
+    kernel::SysctlGuard,
+    namespace::Namespace,
+    plan::{CONNECTING_MAX, MILLION, PREFIX, Plan},
+};
+use crate::{
+    assignment::Server,
+    cluster::{
+        WorkDir,
+        nodes::{self, Nodes},
+    },
+    compare::certificates::Certificates,
+    interrupt::until_interrupted,
+    limits,
+    measure::{Count, Latency},
+    programs,
+    run::{Finding, LoadTest, Outputs, Report, RunController, Stage, control_channel},
+    shape::{Heartbeat, Reports, Shape, Span, Tls},
+};
+
+const CONNECT_RATE: f64 = 3000.0;
+/// The default of the AWS SDKs.
+const KEEP_ALIVE: Span = Span::seconds(1200);
+/// Memory of a device in the nodes, the kernel and this program.
+const DEVICE_BYTES: u64 = 28_000;
+const ACKNOWLEDGE_P99_MAX_MS: f64 = 2000.0;
+
+/// `umbel-loadtest fleet`
+#[derive(Args)]
+pub(crate) struct FleetArgs {
+    /// Number of devices.
+    #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u32).range(100..=1_000_000))]
+    devices: u32,
+    /// Number of nodes that hold shards. Additional gateways accept the connections.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u8).range(3..=18))]
+    owners: u8,
+    /// Number of shards.
+    #[arg(long, default_value_t = 18)]
+    shards: u16,
+    /// Interval between the reports of a device.
+    #[arg(long, default_value = "30s")]
+    every: Span,
+    /// Length of the measurement, which starts when all devices are connected.
+    #[arg(long, default_value = "2m")]
+    hold: Span,
+    /// Path of the umbel binary. Default: next to this program.
+    #[arg(long)]
+    umbel: Option<PathBuf>,
+    /// Directory for the nodes' data and logs. Default: a temporary directory.
+    #[arg(long)]
+    folder: Option<PathBuf>,
+    #[command(flatten)]
+    outputs: Outputs,
+}
+
+pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
+    let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
+    let plan = Plan::new(f64::from(args.devices) / MILLION, limits::raise_files()?)?;
+    let shape = args.shape()?;
+    let (needed, free) = (
+        u64::from(args.devices) * DEVICE_BYTES,
+        limits::available_memory()?,
+    );
+    ensure!(
+        needed <= free,
+        "memory: {} devices take {} MiB, and {} MiB are available",
+        args.devices,
+        needed >> 20,
+        free >> 20
+    );
+    let _settings = SysctlGuard::raise(args.devices.into())?;
+    let _namespace = Namespace::enter_for(args.devices.into());
+    let folder = WorkDir::at(args.folder.as_deref())?;
+    let cluster = nodes::Plan {
+        umbel: &umbel,
+        folder: &folder.subdir("nodes")?,
+        nodes: args.owners.into(),
+        // No gateway is killed, so the spare one is not needed.
+        gateways: plan.gateways - 1,
+        shards: args.shards,
+        huge_pages: true,
+    };
+    let certificates = Certificates::generate(&umbel)?;
+    let settings = certificates.umbel_listener((Ipv4Addr::LOCALHOST, 0).into())?;
+    let nodes = until_interrupted(Nodes::start_with(&cluster, &settings)).await?;
+    let addresses = (cluster.nodes..nodes.count()).map(|n| nodes.listener(n, "mqtts"));
+    let (director, directed) = control_channel();
+    let test = LoadTest {
+        server: Server {
+            addresses: addresses.collect::<Result<_>>()?,
+            http: None,
+            tls: Some(certificates.device_tls()),
+            username: None,
+            password: None,
+        },
+        prefix: PREFIX.to_owned(),
+        pids: nodes.pids(),
+        connect_within: Some(plan.connect_timeout(CONNECT_RATE)),
+        directed: Some(directed),
+        shape,
+    };
+    let mut lines = args.outputs.lines()?;
+    let measuring = until_interrupted(args.measure(&nodes, director));
+    let (ran, costs) = tokio::join!(test.run(&mut lines), measuring);
+    let (mut report, seconds) = ran?;
+    report.findings = [check(&report, &nodes).await?, costs?].concat();
+    args.outputs
+        .write_report(&report, &seconds, &format!("{} devices", args.devices))
+}
+
+impl FleetArgs {
+    fn shape(&self) -> Result<Shape> {
+        let shape = Shape {
+            about: "Devices connect with mutual TLS, and send reports that history stores."
+                .to_owned(),
+            devices: self.devices,
+            connect_rate: CONNECT_RATE,
+            connecting_max: Some(CONNECTING_MAX),
+            duration: Span::from_duration(self.hold.duration() + super::PHASE_TIMEOUT),
+            keep_alive: KEEP_ALIVE,
+            heartbeat: Heartbeat {
+                every: KEEP_ALIVE,
+                ..Heartbeat::default()
+            },
+            tls: Tls {
+                required: true,
+                resume: false,
+            },
+            reports: Some(Reports { every: self.every }),
+            ..Shape::default()
+        };
+        shape.check()?;
+        Ok(shape)
+    }
+
+    /// Returns the costs per device. The run ends when this returns.
+    async fn measure(&self, nodes: &Nodes, mut director: RunController) -> Result<Vec<Finding>> {
+        let idle = nodes.usage()?;
+        director
+            .wait_until(Duration::MAX, |second| second.stage == Stage::Measuring)
+            .await?;
+        let connected = nodes.usage()?;
+        director.wait_until(self.hold.duration(), |_| false).await?;
+        let held = nodes.usage()?;
+        let (owners, devices) = (usize::from(self.owners), f64::from(self.devices));
+        let reports = devices * self.hold.duration().div_duration_f64(self.every.duration());
+        let roles = [
+            ("shard nodes", 0..owners),
+            ("gateways", owners..nodes.count()),
+        ];
+        let costs = roles.map(|(role, range)| {
+            let [idle, connected, held] = [&idle, &connected, &held].map(|all| {
+                let of_role = all.get(range.clone()).unwrap_or_default().iter();
+                of_role.fold((0.0, 0.0), |(micros, bytes), node| {
+                    (
+                        micros + node.cpu.as_micros() as f64,
+                        bytes + node.resident as f64,
+                    )
+                })
+            });
+            Finding::informational(
+                format!("cost on {} {role}", range.len()),
+                format!(
+                    "{:.0} µs per connect, {:.1} µs per report, {:.0} bytes per device",
+                    (connected.0 - idle.0) / devices,
+                    (held.0 - connected.0) / reports,
+                    (held.1 - idle.1) / devices
+                ),
+            )
+        });
+        Ok(costs.into())
+    }
+}
+
+async fn check(report: &Report, nodes: &Nodes) -> Result<Vec<Finding>> {
+    let count = |count| report.counts.get(&count).copied().unwrap_or_default();
+    let zero =
+        |what: &str, count: u64| Finding::with_target(what, "0", count.to_string(), count == 0);
+    let latency = report
+        .latencies
+        .get(&Latency::Acknowledge)
+        .copied()
+        .unwrap_or_default();
+    let (acknowledged, stored) = (
+        count(Count::Acknowledged),
+        nodes
+            .counter_with("umbel_history_written_total", "samples")
+            .await?,
+    );
+    Ok(vec![
+        zero(
+            "devices not connected",
+            u64::from(report.devices).saturating_sub(report.connected),
+        ),
+        zero("connections lost", count(Count::ConnectionsLost)),
+        zero(
+            "reports not acknowledged",
+            count(Count::Unanswered) + count(Count::Overdue),
+        ),
+        Finding::with_target(
+            "reports in history",
+            acknowledged.to_string(),
+            stored.to_string(),
+            acknowledged > 0 && stored >= acknowledged as f64,
+        ),
+        Finding::with_target(
+            "time until PUBACK",
+            format!("{ACKNOWLEDGE_P99_MAX_MS} ms at 99 %"),
+            times(&latency),
+            latency.p99_ms <= ACKNOWLEDGE_P99_MAX_MS,
+        ),
+    ])
+}
