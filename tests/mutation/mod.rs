@@ -71,3 +71,19 @@ fn topic_indexes_survive_mutated_input() {
 fn policies_survive_mutated_input() {
     fuzz_with_mutations(targets::policy::run, &seeds::policy(), seeds::POLICY_WORDS);
 }
+
+#[test]
+fn mutated_sql_is_rejected_or_evaluated() {
+    let seeds = [
+        "SELECT a * 1.5 % 7 AS x.y, topic(2) AS t, * FROM 'a/+' WHERE a > 1 AND NOT c",
+        "SELECT CASE a WHEN 2 THEN [upper(s)] ELSE {'k': round(a)} END AS x",
+        "SELECT VALUE (SELECT substring(v, 1) AS w FROM b WHERE v IN ['é'])",
+    ];
+    let payload = r#"{"a":2e0,"b":[{"v":"é"}],"c":false,"s":"\n"}"#;
+    let seeds = seeds.map(|sql| format!("{sql}\n{payload}").into_bytes());
+    fuzz_with_mutations(
+        targets::rules::run,
+        &seeds,
+        &[b"(", b"'", b"e999", b" / 0", b"-"],
+    );
+}

@@ -106,6 +106,8 @@ fn results_reach_topics_and_sinks_and_survive_a_kill_once_acknowledged() {
         test(&["--topic", "plant/a", "--payload", "{}"]).code,
         Some(3)
     );
+    let malformed = test(&["--topic", "plant/a", "--payload", r#"{"temp":40,}"#]);
+    assert!(malformed.out.contains("is not JSON"), "{}", malformed.out);
     client(&node, "oven", "none").retain("plant/d", r#"{"temp":40}"#);
     let live = test(&["--live"]);
     assert!(

@@ -6,6 +6,7 @@ mod evaluate;
 mod functions;
 mod number;
 mod parser;
+mod payload;
 mod syntax;
 #[cfg(test)]
 mod tests;

@@ -1,18 +1,9 @@
 //! The values of AWS `IoT` SQL and their conversions. `None` stands for `Undefined` throughout.
 
-use std::{borrow::Cow, collections::BTreeMap, fmt, rc::Rc};
-
-use serde::{
-    Deserialize, Deserializer as _,
-    de::{MapAccess, Visitor},
-};
-use serde_json::value::RawValue;
+use std::{borrow::Cow, collections::BTreeMap, rc::Rc};
 
 use super::number::Number;
 use crate::json::{write_fields, write_list, write_string};
-
-/// A payload that is nested deeper counts as binary.
-const DEPTH_MAX: usize = 32;
 
 pub(super) type Field<'a> = (Cow<'a, str>, Value<'a>);
 
@@ -30,73 +21,7 @@ pub(super) enum Value<'a> {
     Bytes(&'a [u8]),
 }
 
-#[derive(Deserialize)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
-
-struct Fields {
-    depth: usize,
-}
-
-impl<'a> Visitor<'a> for Fields {
-    type Value = Vec<Field<'a>>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut fields = Vec::with_capacity(if self.depth == 0 { 24 } else { 0 });
-        while let Some((Text(name), raw)) = map.next_entry::<_, &RawValue>()? {
-            fields.push((
-                name,
-                Value::from_raw(raw.get(), self.depth + 1)
-                    .ok_or_else(|| serde::de::Error::custom("unreadable value"))?,
-            ));
-        }
-        Ok(fields)
-    }
-}
-
 impl<'a> Value<'a> {
-    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let text = str::from_utf8(bytes).ok()?.trim_start_matches('\u{feff}');
-        Self::from_raw(
-            if text.starts_with('{') {
-                text
-            } else {
-                serde_json::from_str::<&RawValue>(text).ok()?.get()
-            },
-            0,
-        )
-    }
-
-    /// Raw values keep all digits of a number. A scalar must be valid JSON already.
-    fn from_raw(text: &'a str, depth: usize) -> Option<Self> {
-        Some(match text.as_bytes().first()? {
-            _ if depth > DEPTH_MAX => return None,
-            b'{' => {
-                let mut reader = serde_json::Deserializer::from_str(text);
-                let fields = reader.deserialize_map(Fields { depth }).ok()?;
-                reader.end().ok()?;
-                Self::Object(fields.into())
-            },
-            b'[' => {
-                let items: Vec<&RawValue> = serde_json::from_str(text).ok()?;
-                Self::Array(Rc::new(
-                    items
-                        .into_iter()
-                        .map(|item| Self::from_raw(item.get(), depth + 1))
-                        .collect::<Option<_>>()?,
-                ))
-            },
-            b'"' if !text.contains('\\') => text.get(1..text.len() - 1)?.into(),
-            b'"' => Self::Text(serde_json::from_str::<Text<'_>>(text).ok()?.0),
-            b'n' => Self::Null,
-            first @ (b't' | b'f') => Self::Bool(*first == b't'),
-            _ => Self::Number(Number(text.into())),
-        })
-    }
-
     pub(super) fn detached<'b>(&self) -> Value<'b> {
         match self {
             Self::Null | Self::Bytes(_) => Value::Null,

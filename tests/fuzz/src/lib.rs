@@ -8,5 +8,6 @@
 pub mod mqtt;
 pub mod policy;
 pub mod records;
+pub mod rules;
 pub mod shadow;
 pub mod topics;

@@ -207,7 +207,17 @@ async fn create_url(
         .0
         .artifacts
         .sign(&name, until)
-        .ok_or_else(|| Problem::not_found("artifact", name.as_str()))?;
+        .ok_or_else(|| {
+            match context
+                .services
+                .catalog
+                .read(|catalog| catalog.artifact(&name))
+            {
+                Some(_) => Problem::new(ProblemKind::Conflict)
+                    .with_detail("the key that signs URLs was not restored: upload the file again"),
+                None => Problem::not_found("artifact", name.as_str()),
+            }
+        })?;
     Ok(Json(ArtifactUrl {
         path,
         expires_at: until.into(),

@@ -155,6 +155,16 @@ struct RuleTestResult {
     details: Vec<String>,
 }
 
+fn json_warning(payload: &[u8]) -> Option<String> {
+    let payload = payload
+        .strip_prefix("\u{feff}".as_bytes())
+        .unwrap_or(payload);
+    let error = serde_json::from_slice::<serde::de::IgnoredAny>(payload).err()?;
+    Some(format!(
+        "the payload is not JSON, so it has no fields: {error}"
+    ))
+}
+
 /// Evaluate a rule on a sample message.
 ///
 /// No action runs.
@@ -214,13 +224,14 @@ async fn test(
             (Ok(topic), Some(sink)) => format!("send to the sink {sink} with the topic {topic}"),
             (Err(why), _) => format!("the action fails: {why}"),
         });
-    let (result, details) = match result {
+    let (result, mut details) = match result {
         Ok(payload) => (
             Some(String::from_utf8_lossy(&payload).into_owned()),
             actions.collect(),
         ),
         Err(why) => (None, vec![why]),
     };
+    details.extend(json_warning(&message.payload));
     let filter = rule
         .filter
         .as_ref()

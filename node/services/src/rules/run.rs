@@ -3,6 +3,7 @@
 use std::{future::ready, sync::Arc};
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::time::Instant;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
@@ -70,7 +71,7 @@ impl<'a> Run<'a> {
         for active in &matching {
             let result = active.rule.evaluate(&input).transpose();
             active.meter.record_message(matches!(result, Some(Ok(_))));
-            let started = match result {
+            let mut started = match result {
                 None => continue,
                 Some(Err(error)) => vec![reject("Sql", "", error)],
                 Some(Ok(_))
@@ -89,6 +90,10 @@ impl<'a> Run<'a> {
                     .map(|action| self.act(active, action, (&input, message), payload.clone()))
                     .collect(),
             };
+            started.retain_mut(is_unfinished_or_failed);
+            if started.is_empty() {
+                continue;
+            }
             let original = active
                 .rule
                 .error_action
@@ -219,6 +224,16 @@ impl<'a> Run<'a> {
             })
         }))
     }
+}
+
+/// A republish to local subscribers is complete at once, and needs no further future.
+fn is_unfinished_or_failed(action: &mut Started) -> bool {
+    match action.as_mut().now_or_never() {
+        Some(Ok(())) => return false,
+        Some(failed) => *action = Box::pin(ready(failed)),
+        None => {},
+    }
+    true
 }
 
 const REPUBLISH: &str = "RepublishAction";
