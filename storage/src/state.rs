@@ -10,7 +10,7 @@ use umbel_core::ids::ShardId;
 
 use crate::{
     snapshot::Snapshot,
-    table::{Pairs, ReadError, Table, Write},
+    table::{Operation, Pairs, ReadError, Table, Write},
 };
 
 /// Order-independent 128-bit sum over the rows of a shard. Equal rows have equal digests.
@@ -60,6 +60,26 @@ pub enum Health {
     Damaged(String),
 }
 
+/// Writes that cost about as much as a switch to a blocking thread.
+pub(crate) const INLINE_WRITES_MAX: usize = 8;
+/// Size limit for such writes, because large pages are synced immediately.
+pub(crate) const INLINE_BYTES_MAX: usize = 32 << 10;
+
+pub(crate) fn is_small(writes: &[Write]) -> bool {
+    writes.len() <= INLINE_WRITES_MAX
+        && changed_bytes(writes).is_some_and(|bytes| bytes <= INLINE_BYTES_MAX)
+}
+
+/// Returns `None` for the deletion of a prefix, whose size is unknown.
+pub(crate) fn changed_bytes(writes: &[Write]) -> Option<usize> {
+    let bytes = |write: &Write| match &write.operation {
+        Operation::Put(value) => Some(write.key.len() + value.len()),
+        Operation::Delete => Some(write.key.len()),
+        Operation::DeletePrefix => None,
+    };
+    writes.iter().map(bytes).sum()
+}
+
 /// Rows of the shards of one node.
 ///
 /// Replay is idempotent: reapplying entries in order from any index at or below `applied + 1`
@@ -89,12 +109,27 @@ pub trait State: Send + Sync + 'static {
         writes: &[Write],
     ) -> Result<(), StateError>;
 
+    /// Like [`State::apply`], but fast enough for an async task. Returns `None` without a change if
+    /// the caller must use `apply` on a blocking thread.
+    fn try_apply(
+        &self,
+        shard: ShardId,
+        index: u64,
+        meta: &[u8],
+        writes: &[Write],
+    ) -> Option<Result<(), StateError>> {
+        is_small(writes).then(|| self.apply(shard, index, meta, writes))
+    }
+
     /// Returns the applied position, or the default for an unused shard.
     fn applied(&self, shard: ShardId) -> Result<AppliedMark, StateError>;
 
-    /// Flushes all shards and returns the durable position of this one. The caller stores it in the
+    /// Makes the shard durable and returns its position. The caller stores it in the
     /// log ([`crate::log::Meta::Checkpoint`]). Takes tens of milliseconds.
     fn checkpoint(&self, shard: ShardId) -> Result<AppliedMark, StateError>;
+
+    /// Stores the rows that [`State::try_apply`] has kept in memory, for all shards. Does not sync.
+    fn flush(&self) {}
 
     /// Writes a durable snapshot that replaces the shard's previous one. The caller must not call
     /// `apply` on the shard meanwhile. Slow: reads the whole shard.

@@ -6,6 +6,7 @@
 
 mod apply;
 mod blobs;
+mod buffer;
 mod check;
 mod incoming;
 mod open;
@@ -177,14 +178,14 @@ impl StateStore {
         &self,
         id: ShardId,
         table: Table,
-        call: impl FnOnce(&Rows) -> Result<T, RowError>,
+        call: impl FnOnce(&Shard, &Rows) -> Result<T, RowError>,
     ) -> Result<T, ReadError> {
         let outcome = self.intact_shard(id).and_then(|shard| {
             let call = |rows: &Rows| {
                 if shard.is_behind() {
                     return Err(RowError::Full);
                 }
-                call(rows)
+                call(shard, rows)
             };
             self.with_rows(id, call)
         });
@@ -215,6 +216,7 @@ impl StateStore {
         let shard = self.shard(id)?;
         self.with_rows(id, |rows| {
             apply::put_progress(rows, id, &Progress::Rebuilding)?;
+            shard.buffer.write().clear();
             check::clear(rows, id)?;
             fill(rows)?;
             match mark {
@@ -259,8 +261,8 @@ impl StateStore {
 
 impl State for StateStore {
     fn get(&self, shard: ShardId, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.read(shard, table, |rows| {
-            rows.get(&row_key(shard, table as u8, key))
+        self.read(shard, table, |owner, rows| {
+            owner.get(rows, &row_key(shard, table as u8, key))
         })
     }
 
@@ -274,8 +276,8 @@ impl State for StateStore {
     ) -> Result<Pairs, ReadError> {
         let prefix = row_key(shard, table as u8, prefix);
         let after = after.map(|after| row_key(shard, table as u8, after));
-        let found = self.read(shard, table, |rows| {
-            rows.scan(&prefix, after.as_deref(), limit)
+        let found = self.read(shard, table, |owner, rows| {
+            owner.scan(rows, &prefix, after.as_deref(), limit)
         })?;
         Ok(found
             .into_iter()
@@ -291,30 +293,32 @@ impl State for StateStore {
         writes: &[Write],
     ) -> Result<(), StateError> {
         let mut applied = self.intact_shard(shard)?.applied.lock();
-        // Reapplying the last entry is harmless. Index 0 is both a real entry and "nothing
-        // applied".
-        if index < applied.mark.index {
-            return Ok(());
-        }
-        if !self.space.admits(WritePurpose::Maintenance) {
-            return Err(StateError::Full);
-        }
-        crash::point("state.apply.before");
-        let changed = self.with_rows(shard, |rows| {
-            self.ensure_not_behind(shard)?;
-            apply::apply(rows, shard, &mut applied, index, meta, writes)
-        })?;
-        crash::point("state.apply.after");
-        names::applied(changed);
-        Ok(())
+        self.write_through(shard, &mut applied, (index, meta), writes)
+    }
+
+    fn try_apply(
+        &self,
+        shard: ShardId,
+        index: u64,
+        meta: &[u8],
+        writes: &[Write],
+    ) -> Option<Result<(), StateError>> {
+        self.write_behind(shard, (index, meta), writes)
+    }
+
+    fn flush(&self) {
+        self.flush_all();
     }
 
     fn applied(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
-        Ok(self.intact_shard(shard)?.applied.lock().mark.clone())
+        self.buffered_mark(shard)
     }
 
     fn checkpoint(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
-        let mark = self.applied(shard)?;
+        let mut applied = self.intact_shard(shard)?.applied.lock();
+        self.flush_shard(shard, &mut applied)?;
+        let mark = applied.mark.clone();
+        drop(applied);
         crash::point("state.checkpoint.before");
         self.with_rows(shard, |rows| {
             self.ensure_not_behind(shard)?;

@@ -49,9 +49,11 @@ impl LocalFleet {
 
     pub(super) fn certificate(&self, id: &CertificateId) -> Result<Option<Certificate>, Refused> {
         let shard = self.shard_of(id);
-        let term = shard.term()?;
+        let term = shard.owned_term()?;
         let found = read(shard, id)?;
-        shard.ensure_term(term)?;
+        if shard.owned_term()? != term {
+            return Err(Refused::NotOwner);
+        }
         Ok(found)
     }
 

@@ -61,7 +61,13 @@ pub(crate) fn record(
                 common.configurations.changed(slot.id());
             }
             track_new_session(shard, slot, before, next);
-            shard.executions.notice(slot.id(), activity(before, next));
+            let activity = activity(before, next);
+            if activity == Activity::Connected && shard.recovered_term().is_none() {
+                // The executor starts after the recovery, and must then resend what this device missed.
+                shard.executions.record(slot.id(), activity);
+            } else {
+                shard.executions.notice(slot.id(), activity);
+            }
         },
         RecordChange::Remove => {
             observe(None);

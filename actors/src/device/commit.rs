@@ -50,7 +50,7 @@ impl CommandContext<'_> {
         let waiting = self.shard.unsettled.wait(self.slot.id());
         for attempt in 0.. {
             tokio::time::sleep(SETTLE_BACKOFF.delay(attempt, 0)).await;
-            if self.shard.common.is_stopping() || self.shard.recovered_term() != Some(self.term) {
+            if self.shard.common.is_stopping() || self.shard.loaded_term() != Some(self.term) {
                 return Err(Refused::Unknown);
             }
             match self.commit_barrier().await {

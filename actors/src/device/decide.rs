@@ -49,13 +49,14 @@ pub(crate) async fn decide(
         shard,
         slot,
         asker,
-        term: shard.term()?,
+        term: shard.term_for(slot.id())?,
         received: None,
     };
     hot.enter(turn.term);
     let outcome = turn.work(work, call, hot).await;
-    if outcome.is_err() {
-        // After any error, drop the cache and reload the stored state next time.
+    if outcome.is_err() || !shard.is_recovered(turn.term) {
+        // After any error, drop the cache and reload the stored state next time. A recovery that fails
+        // is repeated in the same term, and may then change the record.
         hot.clear();
     }
     outcome
@@ -292,9 +293,7 @@ impl CommandContext<'_> {
                 return Err(Refused::Unknown);
             },
         };
-        if self.shard.term()? != self.term {
-            return Err(Refused::NotOwner);
-        }
+        self.shard.ensure_term_for(self.slot.id(), self.term)?;
         if !self.shard.applied.is_published(id) {
             let mut telling = PendingPublishes::default();
             for message in messages {
@@ -358,9 +357,7 @@ impl CommandContext<'_> {
         if !effects.iter().any(is_commit) {
             // A read is valid only if this node is still the owner afterward. An in-memory change
             // must also get its timers.
-            if self.shard.term()? != self.term {
-                return Err(Refused::NotOwner);
-            }
+            self.shard.ensure_term_for(self.slot.id(), self.term)?;
             self.adopt(next.take(), false, hot, now);
         }
         let mut remembered = match (memo, &next) {

@@ -62,7 +62,7 @@ impl CommandContext<'_> {
         let Some(device) = self.slot.id().as_device().filter(|_| !has_room) else {
             return Ok(None);
         };
-        self.shard.ensure_term(self.term)?;
+        self.shard.ensure_term_for(self.slot.id(), self.term)?;
         quota_exceeded(Quota::NamedShadows);
         let error = ShadowError::too_many_shadows(max);
         let (reply, message) = shadow::reject(&device, request, error, common.clock.wall());

@@ -8,7 +8,7 @@ pub(crate) mod rpc;
 
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tracing::info;
 use umbel_core::{
     device::{self, Connect, Input, Presence, Reply},
@@ -47,7 +47,7 @@ impl LocalFleet {
     pub async fn recover(&self) -> RecoveryStats {
         let mut total = RecoveryStats::default();
         for shard in self.shards.iter() {
-            total += recovery::shard(shard).await;
+            total += recovery::shard(shard, &Semaphore::new(1)).await;
         }
         self.common.serve();
         let RecoveryStats {

@@ -10,6 +10,7 @@ use umbel_core::{
 
 use super::LocalFleet;
 use crate::{
+    bookkeeping::incarnations::Incarnation,
     device::{Work, publish::PendingPublishes},
     metrics::{self, CommandKind},
     model::{DeviceView, Refused},
@@ -116,11 +117,11 @@ impl LocalFleet {
     ) -> Result<shadow::Reply, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
-        let term = shard.term()?;
+        let term = shard.term_for(&client)?;
         let current = shard.rows().shadow(&client, &request.shadow)?;
         let (common, now) = (&self.common, self.common.clock.wall());
         let read = shadow::handle(device, &current, request, now, &common.config.rules.shadow);
-        shard.ensure_term(term)?;
+        shard.ensure_term_for(&client, term)?;
         metrics::count_shadow(request.verb, &read.reply);
         let mut telling = PendingPublishes::default();
         for message in read.messages {
@@ -150,7 +151,11 @@ impl LocalFleet {
     /// Returns the node that may hold the client's connection, if this node owns the client.
     pub(crate) fn gateway_of(&self, client: &ClientId) -> Option<NodeId> {
         let shard = self.shard(client);
-        shard.term().ok()?;
+        if shard.term_for(client).is_err() {
+            // The broker routes messages before the recovery has reached this client.
+            shard.owned_term().ok()?;
+            return Some(Incarnation::from_record(&shard.rows().device(client).ok()??)?.node);
+        }
         let slot = shard.find(client)?;
         Some(self.common.lives.resolve(slot.incarnation_id())?.node)
     }

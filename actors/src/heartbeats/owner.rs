@@ -25,7 +25,7 @@ impl LocalFleet {
     ) -> Result<Option<HeartbeatAck>, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
-        let term = shard.term()?;
+        let term = shard.term_for(&client)?;
         let common = &self.common;
         let slot = shard.find(&client);
         if !slot.is_some_and(|slot| slot.record_heartbeat(common.clock.tick())) {
@@ -54,7 +54,7 @@ impl LocalFleet {
             !is_kept
         });
         let configuration = configuration(shard, &client)?;
-        shard.ensure_term(term)?;
+        shard.ensure_term_for(&client, term)?;
         Ok(Some(HeartbeatAck {
             configuration,
             is_unkept,
@@ -84,7 +84,7 @@ impl LocalFleet {
     ) -> Result<Option<HeartbeatPayload>, Refused> {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
-        shard.term()?;
+        shard.term_for(&client)?;
         Ok(shard.last_words.get(&client))
     }
 }

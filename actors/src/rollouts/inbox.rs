@@ -43,11 +43,16 @@ impl Inbox {
     /// Records a committed device change. Costs one atomic load if no execution is watching.
     pub(crate) fn notice(&self, device: &ClientId, activity: Activity) {
         if self.is_watching.load(Ordering::SeqCst) {
-            let mut activities = self.activities.lock();
-            let noted = activities.entry(device.clone()).or_insert(activity);
-            *noted = activity.max(*noted);
-            self.prompt.notify_one();
+            self.record(device, activity);
         }
+    }
+
+    /// Like `notice`, but also while the executor is not running.
+    pub(crate) fn record(&self, device: &ClientId, activity: Activity) {
+        let mut activities = self.activities.lock();
+        let noted = activities.entry(device.clone()).or_insert(activity);
+        *noted = activity.max(*noted);
+        self.prompt.notify_one();
     }
 
     pub(super) fn watch(&self, is_watching: bool) {

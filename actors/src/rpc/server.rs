@@ -2,10 +2,16 @@
 
 use std::time::Duration;
 
-use umbel_core::{ids::NodeId, overload::Load};
+use umbel_core::{
+    ids::{ClientId, NodeId},
+    overload::Load,
+};
 
-use super::{FleetRequest, FleetResponse, Rpc as _};
-use crate::{fleet::LocalFleet, model::Refused, ports::BoxFuture, shard::Shard};
+use super::{FleetRequest, FleetResponse, Rpc as _, Target};
+use crate::{
+    certificates::rpc::CertificateRequest, fleet::LocalFleet, model::Refused, ports::BoxFuture,
+    shard::Shard,
+};
 
 /// Time that a request waits for a newly acquired shard to load, after which the caller retries.
 /// Loading 2,000 devices takes 20 ms.
@@ -24,7 +30,7 @@ pub(crate) fn serve(
     Box::pin(async move {
         let shard = request.target().shard(fleet);
         let readiness = match shard {
-            Some(shard) => ready(shard).await,
+            Some(shard) => ready(shard, &request).await,
             None => Ok(()),
         };
         let handled = match readiness {
@@ -50,23 +56,45 @@ fn is_shed(fleet: &LocalFleet, from: NodeId, request: &FleetRequest) -> bool {
         && fleet.common.config.shedder.rejects(Load::Requests)
 }
 
-/// Waits briefly for a newly acquired shard to load.
-async fn ready(shard: &Shard) -> Result<(), Refused> {
-    let Err(why) = shard.term() else {
-        return Ok(());
-    };
-    if why != Refused::NotOwner || !shard.is_owned() {
-        return Err(why);
+/// Returns the client of a request that needs no other client's state.
+fn single_client(request: &FleetRequest) -> Option<ClientId> {
+    use FleetRequest::{Client, Connect, Heartbeats, Shadow};
+    match (request, request.target()) {
+        (Connect(_) | Shadow(_) | Client(_) | Heartbeats(_), Target::Key(key)) => {
+            ClientId::parse(&key).ok()
+        },
+        _ => None,
     }
-    let mut moves = shard.common.moves.subscribe();
-    let recovered = async {
-        while shard.term().is_err() {
-            if moves.changed().await.is_err() {
+}
+
+/// A connect needs this lookup, which reads only a stored row.
+fn is_certificate_lookup(request: &FleetRequest) -> bool {
+    matches!(request, FleetRequest::Certificates(request) if matches!(**request, CertificateRequest::Get(_)))
+}
+
+/// Waits briefly until a newly acquired shard has loaded what the request needs.
+async fn ready(shard: &Shard, request: &FleetRequest) -> Result<(), Refused> {
+    if shard.is_recovered(shard.owned_term()?) || is_certificate_lookup(request) {
+        return Ok(());
+    }
+    let client = single_client(request);
+    let term = || {
+        client
+            .as_ref()
+            .map_or_else(|| shard.term(), |client| shard.term_for(client))
+    };
+    let loaded = async {
+        loop {
+            let progress = shard.loading.progress.notified();
+            if term().is_ok() {
                 return;
             }
+            if let Some(client) = &client {
+                shard.loading.request(client);
+            }
+            progress.await;
         }
     };
-    match tokio::time::timeout(READY_TIMEOUT, recovered).await {
-        Ok(()) | Err(_) => shard.term().map(|_term| ()),
-    }
+    let _elapsed = tokio::time::timeout(READY_TIMEOUT, loaded).await;
+    term().map(drop)
 }

@@ -98,11 +98,11 @@ impl FieldValues for DeviceWithMetrics<'_> {
 
 /// One device or application.
 pub(crate) fn device(shard: &Shard, id: &ClientId) -> Result<Option<DeviceView>, Refused> {
-    let term = shard.term()?;
+    let term = shard.term_for(id)?;
     let slot = shard.find(id);
     let view = view(shard, id, slot.as_deref())?;
     // A read is valid only if this node is still the owner afterward.
-    shard.ensure_term(term)?;
+    shard.ensure_term_for(id, term)?;
     Ok(view)
 }
 

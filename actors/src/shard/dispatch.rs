@@ -102,7 +102,7 @@ impl Shard {
         work: Work,
         call: Option<Call>,
     ) -> Result<oneshot::Receiver<CommandResult>, Refused> {
-        self.term()?;
+        self.term_for(id)?;
         if call.is_some() && self.applied.is_full() {
             return Err(Refused::Overloaded);
         }

@@ -6,6 +6,7 @@
 pub(crate) mod common;
 pub(crate) mod dispatch;
 pub(crate) mod gateways;
+pub(crate) mod loading;
 pub(crate) mod slot;
 pub(crate) mod supervisor;
 mod table;
@@ -31,6 +32,7 @@ use umbel_core::{
 
 use self::{
     common::Common,
+    loading::Loading,
     slot::{GateMode, Slot},
     table::SlotTable,
     writer::ShardWriter,
@@ -104,6 +106,7 @@ pub(crate) struct Shard {
     supervisor: RwLock<Option<ActorCell>>,
     /// The term for which the table was recovered, plus one. Zero before the first recovery.
     recovered: AtomicU64,
+    pub(crate) loading: Loading,
     /// Earliest time to retry a failed recovery.
     retry_at: AtomicU64,
     has_served: AtomicBool,
@@ -147,6 +150,7 @@ impl Shard {
             events: ShardWriter::with_queue_limit(events::WRITE_QUEUE_MAX),
             supervisor: RwLock::new(None),
             recovered: AtomicU64::new(0),
+            loading: Loading::default(),
             retry_at: AtomicU64::new(0),
             has_served: AtomicBool::new(false),
             taken_up: AtomicU64::new(0),
@@ -158,13 +162,18 @@ impl Shard {
     /// Returns the current term if this node owns the shard and has recovered it, so that it may
     /// process commands.
     pub(crate) fn term(&self) -> Result<Term, Refused> {
-        if self.common.is_stopping() {
-            return Err(Refused::Stopping);
-        }
-        let term = self.common.ledger.term(self.id).ok_or(Refused::NotOwner)?;
+        let term = self.owned_term()?;
         self.is_recovered(term)
             .then_some(term)
             .ok_or(Refused::NotOwner)
+    }
+
+    /// Returns the current term if this node owns the shard. This suffices to read stored rows.
+    pub(crate) fn owned_term(&self) -> Result<Term, Refused> {
+        if self.common.is_stopping() {
+            return Err(Refused::Stopping);
+        }
+        self.common.ledger.term(self.id).ok_or(Refused::NotOwner)
     }
 
     /// Fails unless this node still serves the shard in `term`, the term of an earlier read.
@@ -191,7 +200,7 @@ impl Shard {
     /// Whether the owner should retry background work after this error. After a brief lease lapse
     /// or a canceled handover the term stays the same, so no recovery reschedules the work.
     pub(crate) fn may_retry(&self, why: Refused) -> bool {
-        why.is_transient() || (why == Refused::NotOwner && self.recovered_term().is_some())
+        why.is_transient() || (why == Refused::NotOwner && self.loaded_term().is_some())
     }
 
     pub(crate) fn is_recovered(&self, term: Term) -> bool {
@@ -322,6 +331,8 @@ impl Shard {
     /// which another node may have changed.
     pub(crate) fn begin_recovery(&self, term: Term) -> Vec<Arc<Slot>> {
         let shown = self.recovered.swap(0, Ordering::AcqRel);
+        self.taken_up
+            .store(self.common.clock.shared().millis(), Ordering::Release);
         // Keep in-memory state only for the directly following term. Otherwise another owner may
         // have had newer state.
         if shown != term.0 {

@@ -1,9 +1,12 @@
-//! Follows shard ownership. An acquired shard is recovered before it is served, and a lost shard is
+//! Follows shard ownership. An acquired shard is recovered, and a lost shard is
 //! unloaded promptly.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tokio::task::{self, JoinSet};
+use tokio::{
+    sync::Semaphore,
+    task::{self, JoinSet},
+};
 use tracing::{error, info};
 use umbel_core::time::Tick;
 use umbel_storage::nodes::{Owner, Reachability};
@@ -20,21 +23,30 @@ use crate::{
 /// Maximum number of actors that gateway sweeps may message per tick, over all shards. At four
 /// ticks per second, 10,000 clients are checked in under a second.
 const SWEEP_CHECKS_PER_TICK_MAX: usize = 4_096;
-/// Maximum number of concurrent recoveries. Each occupies a worker thread for 10 ms at a time,
-/// which delays clients.
-const RECOVERING_MAX: usize = 4;
+/// Maximum number of recoveries that scan a page at once. Each occupies a worker thread for some
+/// milliseconds, which delays clients.
+const SCANS_MAX: usize = 4;
 
 /// Running shard recoveries. Each has its own task, so a large or slow shard delays neither other
 /// shards nor their timers.
-#[derive(Default)]
 pub(crate) struct Recoveries {
     tasks: JoinSet<RecoveryStats>,
+    scans: Arc<Semaphore>,
     under_way: BTreeMap<task::Id, Arc<Shard>>,
     /// Number and totals of the recoveries that finished since the last log line.
     ended: (usize, RecoveryStats),
 }
 
 impl Recoveries {
+    pub(crate) fn new() -> Self {
+        Self {
+            tasks: JoinSet::new(),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
+            under_way: BTreeMap::new(),
+            ended: Default::default(),
+        }
+    }
+
     /// Starts recoveries of acquired shards and unloads lost shards.
     pub(crate) fn reconcile(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         if !common.is_serving() || common.is_stopping() {
@@ -63,14 +75,12 @@ impl Recoveries {
         under_way.any(|other| Arc::ptr_eq(other, shard))
     }
 
-    /// Starts a recovery if the concurrency limit allows it. Otherwise it starts when another one
-    /// finishes.
     fn begin(&mut self, shard: &Arc<Shard>) {
-        if self.under_way.len() < RECOVERING_MAX {
-            let of = Arc::clone(shard);
-            let task = self.tasks.spawn(async move { recovery::shard(&of).await });
-            self.under_way.insert(task.id(), Arc::clone(shard));
-        }
+        let (of, scans) = (Arc::clone(shard), Arc::clone(&self.scans));
+        let task = self
+            .tasks
+            .spawn(async move { recovery::shard(&of, &scans).await });
+        self.under_way.insert(task.id(), Arc::clone(shard));
     }
 
     /// Waits for a recovery to finish. Returns `None` if none is running.

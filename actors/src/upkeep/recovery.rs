@@ -3,12 +3,17 @@
 //! expiries and wills are rescheduled.
 //!
 //! No actor is started: the state machine is pure, so decisions for hundreds of devices share one
-//! log entry. A shard rejects all commands until it is recovered, so there are no concurrent
-//! writes.
+//! log entry. The commands of a client wait until its record is loaded, so there are no concurrent
+//! writes. Clients with a waiting request are loaded ahead of the scan.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream};
+use tokio::sync::Semaphore;
 use tracing::warn;
 use umbel_core::{
     device::{self, DeviceRecord, Effect, GatewayStatus, Input, RecordChange},
@@ -18,7 +23,7 @@ use umbel_core::{
 };
 use umbel_storage::{
     crash,
-    simulation::Bug,
+    simulation::{self, Bug},
     table::{Operation, Pairs, Table, Write},
 };
 
@@ -32,7 +37,7 @@ use crate::{
     device::adopt,
     model::Refused,
     records,
-    shard::{Shard, slot::Slot},
+    shard::{Shard, loading::Loader, slot::Slot},
     sites,
 };
 
@@ -40,7 +45,7 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Poll interval while this node may not publish a will.
 const WILL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of rows per scan.
-const PAGE: usize = 1_000;
+const PAGE: usize = 256;
 /// Size at which a recovery batch is committed.
 const ENTRY_BYTES: usize = 512 * 1024;
 
@@ -84,8 +89,8 @@ struct RecoveryBatch {
 type Wills = Vec<(WillId, Message)>;
 
 /// Recovers a shard in its current term. Does nothing if this node is not the owner.
-pub(crate) async fn shard(shard: &Arc<Shard>) -> RecoveryStats {
-    match try_recover(shard).await {
+pub(crate) async fn shard(shard: &Arc<Shard>, scans: &Semaphore) -> RecoveryStats {
+    match try_recover(shard, scans).await {
         Ok(recovered) => recovered,
         Err(why) => {
             warn!(shard = %shard.id, error = %why, "shard recovery failed; will retry");
@@ -98,50 +103,95 @@ pub(crate) async fn shard(shard: &Arc<Shard>) -> RecoveryStats {
     }
 }
 
-async fn try_recover(shard: &Arc<Shard>) -> Result<RecoveryStats, Refused> {
+async fn try_recover(shard: &Arc<Shard>, scans: &Semaphore) -> Result<RecoveryStats, Refused> {
     let Some(term) = shard.common.ledger.term(shard.id) else {
         return Ok(RecoveryStats::default());
     };
     crash::point("recovery.before");
+    if shard.loading.was_started(term) {
+        settle_earlier_attempt(shard, term).await?;
+    }
     let before = shard.begin_recovery(term);
     let marks = sites::rows::marks(shard.rows())?;
     shard.sites.change(|all| *all = marks);
     deduplication::recover(shard.rows(), &shard.applied, shard.common.clock.tick()).await?;
     let mut recovered = RecoveryStats::default();
     let mut wills = Wills::new();
-    let mut after: Option<Vec<u8>> = None;
+    // Simulated shards are small and load in no time, so no request would meet a running recovery.
+    let is_simulated = simulation::hooks().is_some();
+    let page = if is_simulated { 1 } else { PAGE };
+    let (loader, mut cursor) = (shard.loading.begin(term), None::<ClientId>);
     loop {
-        let pairs = shard
-            .rows()
-            .scan(Table::Device, &[], after.as_deref(), PAGE)?;
+        let _permit = scans.acquire().await;
+        let (wanted, mut pairs) = (loader.take_wanted(), Pairs::new());
+        for key in wanted.iter().map(|client| client.as_str().as_bytes()) {
+            pairs.extend(
+                shard
+                    .rows()
+                    .get(Table::Device, key)?
+                    .map(|value| (key.to_vec(), value)),
+            );
+        }
+        recovered.changed += recover_page(shard, (term, &loader), pairs, &mut wills).await?;
+        loader.advance(cursor.clone(), wanted);
+
+        let after = cursor.as_ref().map(|client| client.as_str().as_bytes());
+        let pairs = shard.rows().scan(Table::Device, &[], after, page)?;
         let Some((last, _)) = pairs.last() else { break };
-        after = Some(last.clone());
+        cursor = records::parse_client_key(last);
         recovered.clients += pairs.len();
-        recovered.changed += recover_page(shard, term, pairs, &mut wills).await?;
+        recovered.changed += recover_page(shard, (term, &loader), pairs, &mut wills).await?;
+        loader.advance(cursor.clone(), BTreeSet::new());
         crash::point("recovery.page");
         // A node may have 100,000 records and only two worker threads.
         tokio::task::yield_now().await;
+        if is_simulated {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
     }
     shard.end_recovery(term, before);
+    drop(loader);
     publish_wills(shard, term, wills);
     crash::point("recovery.after");
     Ok(recovered)
 }
 
+/// Makes sure that no write of a client that a failed recovery has served is still in flight.
+async fn settle_earlier_attempt(shard: &Shard, term: Term) -> Result<(), Refused> {
+    if shard.in_flight.taken() > 0 {
+        return Err(Refused::Overloaded);
+    }
+    if let Some(slot) = shard
+        .slots_after(None, usize::MAX)
+        .iter()
+        .find(|slot| slot.is_in_doubt())
+    {
+        shard
+            .common
+            .ledger
+            .propose(shard.id, term, vec![records::barrier(slot.id())])
+            .await?;
+    }
+    Ok(())
+}
+
 async fn recover_page(
     shard: &Arc<Shard>,
-    term: Term,
+    (term, loader): (Term, &Loader<'_>),
     pairs: Pairs,
     wills: &mut Wills,
 ) -> Result<usize, Refused> {
     let now = shard.common.clock.shared();
-    let mut changed = 0;
+    let (mut changed, earlier_wills) = (0, wills.len());
     let mut entry = RecoveryBatch::default();
     for (key, value) in pairs {
         let Some(client) = records::parse_client_key(&key) else {
             warn!(shard = %shard.id, "the key of a stored record is not a valid client ID");
             return Err(Refused::Unreadable);
         };
+        if loader.is_loaded(&client) {
+            continue;
+        }
         let stored = shard.rows().decode_device(&value)?;
         let record = newest(shard, &client, stored);
         let slot = shard.slot(&client);
@@ -157,6 +207,9 @@ async fn recover_page(
         }
     }
     wills.extend(commit(shard, term, entry, now).await?);
+    for ((client, _), _) in wills.iter().skip(earlier_wills) {
+        loader.hold(client);
+    }
     Ok(changed)
 }
 

@@ -38,7 +38,7 @@ impl TimerTask {
             let mut ticks = interval(common.config.tick);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-            let mut recoveries = Recoveries::default();
+            let mut recoveries = Recoveries::new();
             let mut moved = common.nodes.changes();
             while !*stopped.borrow() {
                 tokio::select! {

@@ -370,6 +370,7 @@ impl Group {
 /// split votes. It also lacks pre-vote, and its per-group heartbeats cannot be coalesced.
 fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Config {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    let longest = config.election_min.saturating_sub(Duration::from_millis(1));
     openraft::Config {
         cluster_name: format!("shard-{shard}"),
         // In a cluster, this is the append timeout. A response may wait for two disks and two busy
@@ -377,9 +378,10 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
         // round trip the owner keeps its lease but replicates nothing.
         heartbeat_interval: millis(if with_peers {
             let timeout = config.timeout_scale.apply(config.heartbeat * 3);
-            timeout.min(config.election_min.saturating_sub(Duration::from_millis(1)))
+            timeout.min(longest)
         } else {
-            config.heartbeat
+            // A standalone node has no followers, and each tick wakes a thread.
+            longest
         }),
         election_timeout_min: millis(config.election_min),
         election_timeout_max: millis(config.election_max),
@@ -391,7 +393,7 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
             config.snapshots.tail_entries
         },
         enable_elect: !with_peers,
-        enable_heartbeat: !with_peers,
+        enable_heartbeat: false,
         ..openraft::Config::default()
     }
 }

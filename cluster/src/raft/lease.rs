@@ -112,6 +112,9 @@ impl Lease {
         now: BootInstant,
     ) -> Option<BootInstant> {
         let of_set = |voters: &BTreeSet<u64>| {
+            if voters.len() == 1 && voters.contains(&self.node) {
+                return Some(now);
+            }
             let mut moments: Vec<BootInstant> = voters
                 .iter()
                 .filter_map(|voter| {

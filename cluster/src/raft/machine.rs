@@ -13,24 +13,17 @@ use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, oneshot, watch};
 use umbel_core::ids::ShardId;
 use umbel_storage::{
-    Operation, Write,
+    Write,
     snapshot::Snapshot,
     state::{AppliedMark, State, StateError},
 };
 
-use crate::{
-    codec,
-    raft::{
-        Damage,
-        recent::Common,
-        types::{self, Applied, Id},
-    },
+use crate::raft::{
+    Damage,
+    recent::Common,
+    types::{self, Applied, Id},
 };
 
-/// Maximum writes applied inline instead of on a blocking thread. They cost about one task switch.
-const INLINE_WRITES_MAX: usize = 8;
-/// Size limit for inline writes, because large pages are synced immediately.
-const INLINE_WEIGHT_MAX: usize = 32 << 10;
 /// Retry interval while the disk is full.
 const FULL_RETRY: Duration = Duration::from_millis(250);
 /// Time that a snapshot waits for a running apply.
@@ -293,26 +286,12 @@ impl Machine {
             .encode()
             .map_err(|error| StateError::Io(error.to_string()))?;
         let shard = self.shard;
-        let small = writes.len() <= INLINE_WRITES_MAX
-            && codec::weight(&writes) <= INLINE_WEIGHT_MAX
-            && writes
-                .iter()
-                .all(|write| write.operation != Operation::DeletePrefix);
-        let work = Arc::new((meta, writes));
-        loop {
-            let outcome = if small {
-                self.state.apply(shard, index, &work.0, &work.1)
-            } else {
-                let work = Arc::clone(&work);
-                self.blocking(move |state| state.apply(shard, index, &work.0, &work.1))
+        match self.state.try_apply(shard, index, &meta, &writes) {
+            None | Some(Err(StateError::Full)) => {
+                self.retry_while_full(move |state| state.apply(shard, index, &meta, &writes))
                     .await
-            };
-            match outcome {
-                Err(StateError::Full) if !self.is_stopping() => {
-                    tokio::time::sleep(FULL_RETRY).await;
-                },
-                done => return done,
-            }
+            },
+            Some(done) => done,
         }
     }
 }

@@ -248,7 +248,11 @@ impl Shards {
             return;
         };
         let (state, id) = (Arc::clone(&self.state), shard.id);
-        let outcome = umbel_storage::spawn_blocking(move || state.checkpoint(id).map(drop)).await;
+        let outcome = umbel_storage::spawn_blocking(move || {
+            state.flush();
+            state.checkpoint(id).map(drop)
+        })
+        .await;
         match outcome {
             Ok(Ok(())) => {},
             Ok(Err(error)) => tracing::warn!(%error, "the final checkpoint failed"),

@@ -33,6 +33,8 @@ const SCRUB_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after a pass over all shards. Otherwise a node with few rows, such as a gateway, would
 /// reread them constantly.
 const SCRUB_PASS_DELAY: Duration = Duration::from_secs(15);
+/// Bounds the replay after a crash, and the time that changed rows stay in memory.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Startup behavior when the disk is full.
 #[derive(Clone, Copy)]
@@ -114,7 +116,7 @@ pub(super) struct Disk {
     pub(super) shards: Arc<Shards>,
     pub(super) log: Arc<Log>,
     pub(super) state: Arc<StateStore>,
-    scrub: TaskHandle,
+    tasks: [TaskHandle; 2],
     /// Holds the data directory lock. Dropped last.
     _folder: DataDir,
 }
@@ -155,25 +157,38 @@ impl Disk {
             shards.bootstrap().await?;
             shards.settled().await;
         }
-        let scrub = Task::new("disk_scrub")
-            .every(SCRUB_INTERVAL)
-            .spawn(Arc::clone(&state), |state| {
-                Box::pin(scrub(Arc::clone(state)))
-            });
         Ok(Self {
             shards,
             log,
+            tasks: start_tasks(&state),
             state,
-            scrub,
             _folder: folder,
         })
     }
 
     /// Flushes acknowledged writes and stops.
     pub(super) async fn close(self) {
-        drop(self.scrub);
+        drop(self.tasks);
         self.shards.shutdown().await;
     }
+}
+
+fn start_tasks(state: &Arc<StateStore>) -> [TaskHandle; 2] {
+    let scrub = Task::new("disk_scrub")
+        .every(SCRUB_INTERVAL)
+        .spawn(Arc::clone(state), |state| {
+            Box::pin(scrub(Arc::clone(state)))
+        });
+    let flush = Task::new("state_flush")
+        .every(FLUSH_INTERVAL)
+        .spawn(Arc::clone(state), |state| {
+            let state = Arc::clone(state);
+            Box::pin(async {
+                tokio::task::spawn_blocking(move || state.flush()).await?;
+                Ok(Next::Scheduled)
+            })
+        });
+    [scrub, flush]
 }
 
 /// The parts of this node's identity that the shards need.

@@ -1,4 +1,4 @@
-//! Applies one log entry to the rows and updates the digest.
+//! Applies log entries to the rows and updates the digest.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,18 @@ use crate::{
 /// separate file.
 const TOUCHED_MAX: usize = 64;
 
+/// The final value of each changed row, by whole key. `None` deletes the row.
+pub(super) type Plan = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
 /// A row that changes: its whole key, hash of the old value, new value and its hash.
-struct Change {
-    row_key: Vec<u8>,
+#[derive(Clone, Copy)]
+struct Change<'a> {
+    row_key: &'a [u8],
     before: Option<u128>,
-    after: Option<(Vec<u8>, u128)>,
+    after: Option<(&'a [u8], u128)>,
 }
 
-/// Applies the writes of entry `index`; `applied` is brought up to date as far as rows were written. Returns how many
+/// Applies the changes up to entry `index`; `applied` is brought up to date as far as rows were written. Returns how many
 /// rows changed.
 pub(super) fn apply(
     rows: &Rows,
@@ -34,9 +38,9 @@ pub(super) fn apply(
     applied: &mut Applied,
     index: u64,
     meta: &[u8],
-    writes: &[Write],
+    plan: &Plan,
 ) -> Result<usize, RowError> {
-    let changes = changes(rows, shard, applied, plan(rows, shard, writes)?)?;
+    let changes = changes(rows, shard, applied, plan)?;
     let count = changes.len();
     let before = (applied.mark.index, applied.mark.meta.clone());
     let mut rest = changes.into_iter().peekable();
@@ -81,11 +85,7 @@ pub(super) fn put_progress(
 }
 
 /// Computes the final value of each key that the writes touch.
-fn plan(
-    rows: &Rows,
-    shard: ShardId,
-    writes: &[Write],
-) -> Result<BTreeMap<Vec<u8>, Option<Vec<u8>>>, RowError> {
+pub(super) fn plan(rows: &Rows, shard: ShardId, writes: &[Write]) -> Result<Plan, RowError> {
     let mut plan = BTreeMap::new();
     for write in writes {
         let key = row_key(shard, write.table as u8, &write.key);
@@ -111,12 +111,12 @@ fn plan(
 }
 
 /// Drops no-op changes, so that a replay writes no rows.
-fn changes(
+fn changes<'a>(
     rows: &Rows,
     shard: ShardId,
     applied: &mut Applied,
-    plan: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
-) -> Result<Vec<Change>, RowError> {
+    plan: &'a Plan,
+) -> Result<Vec<Change<'a>>, RowError> {
     debug_assert!(
         plan.keys()
             .all(|key| key.starts_with(&shard.0.to_be_bytes())),
@@ -124,17 +124,17 @@ fn changes(
     );
     let mut changes = Vec::with_capacity(plan.len());
     for (row_key, value) in plan {
-        let old = rows.get(&row_key)?;
-        if old == value {
+        let old = rows.get(row_key)?;
+        if old == *value {
             continue;
         }
-        let (table, key) = split(&row_key);
+        let (table, key) = split(row_key);
         let before = old.as_ref().map(|old| digest::hash_row(table, key, old));
         if let Some(pinned) = &mut applied.pinned {
-            pinned.save(&row_key, old);
+            pinned.save(row_key, old);
         }
-        let after = value.map(|value| {
-            let hash = digest::hash_row(table, key, &value);
+        let after = value.as_deref().map(|value| {
+            let hash = digest::hash_row(table, key, value);
             (value, hash)
         });
         changes.push(Change {
@@ -146,7 +146,7 @@ fn changes(
     Ok(changes)
 }
 
-fn touched(change: &Change) -> Touched {
+fn touched(change: &Change<'_>) -> Touched {
     // Strip the shard prefix, which the progress record's key already has.
     let key = change.row_key.get(2..).unwrap_or_default().to_vec();
     let after = change.after.as_ref().map(|(_, hash)| *hash);
@@ -157,7 +157,7 @@ fn touched(change: &Change) -> Touched {
     }
 }
 
-fn write(rows: &Rows, applied: &mut Applied, change: Change) -> Result<(), RowError> {
+fn write(rows: &Rows, applied: &mut Applied, change: Change<'_>) -> Result<(), RowError> {
     let Change {
         row_key,
         before,
@@ -166,9 +166,9 @@ fn write(rows: &Rows, applied: &mut Applied, change: Change) -> Result<(), RowEr
     let hash = after.as_ref().map(|(_, hash)| *hash);
     crash::point("state.row.before");
     match &after {
-        Some((value, _)) => rows.put(&row_key, value)?,
-        None => rows.remove(&row_key)?,
+        Some((value, _)) => rows.put(row_key, value)?,
+        None => rows.remove(row_key)?,
     }
-    applied.replaced(&row_key, before, hash);
+    applied.replaced(row_key, before, hash);
     Ok(())
 }

@@ -65,6 +65,7 @@ impl StateStore {
         let _snapshotting = self.shard(id)?.snapshotting.lock();
         let shard = self.intact_shard(id)?;
         let mut applied = shard.applied.lock();
+        self.flush_shard(id, &mut applied)?;
         let mark = applied.mark.clone();
         // A leader's snapshot waits there to be installed, and the log may be cleared already: older rows must not replace it.
         if self.snapshots.is_newer(id, &mark)? {

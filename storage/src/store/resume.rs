@@ -94,6 +94,7 @@ impl StateStore {
             } else {
                 shard.clear_damage();
             }
+            shard.buffer.write().clear();
             applied.reset(mark);
             behind.push(self.id_at(at));
         }

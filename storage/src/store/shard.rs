@@ -2,15 +2,17 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
-use super::pinned::Pinned;
+use super::{buffer::WriteBuffer, pinned::Pinned};
 use crate::state::{AppliedMark, Digest, Health};
 
 #[derive(Debug, Default)]
 pub(super) struct Shard {
     /// Held while the shard changes.
     pub(super) applied: Mutex<Applied>,
+    /// Changes after the position in `applied`. Modified only under that lock.
+    pub(super) buffer: RwLock<WriteBuffer>,
     /// Held while a snapshot is written or all rows are replaced. Locked before `applied`.
     pub(super) snapshotting: Mutex<()>,
     damaged: AtomicBool,

@@ -1,13 +1,17 @@
 //! Optimizations of owners and gateways for shards with 100,000 clients.
 
-use umbel_core::ids::NodeId;
+use umbel_core::{device::Presence, ids::NodeId, shadow::Verb};
+use umbel_storage::{
+    Ledger as _,
+    table::{Table, Write},
+};
 
 use super::net::{TestCluster, shard};
 use crate::{
     bookkeeping::incarnations::Incarnation,
     gateway::rpc::Resync,
     rpc::{FleetRequest, FleetResponse},
-    tests::{client, connect_request},
+    tests::{client, connect_request, device, request},
     upkeep::gateway_sweep::are_all_confirmed,
 };
 
@@ -133,4 +137,40 @@ async fn the_scan_is_skipped_only_when_a_gateway_has_confirmed_all_its_clients()
         roll.confirm(client(id));
         assert_eq!(are_all_confirmed(&shard, &roll, life), is_complete, "{id}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_owner_serves_a_device_before_it_has_loaded_the_shard() {
+    let net = TestCluster::new(2).await;
+    let first = net.connect(1, "z", connect_request(None)).await.unwrap();
+    let (id, owner) = (shard("z"), net.router(1));
+    let row = net.ledger.get(id, Table::Device, b"z").unwrap().unwrap();
+    let others = (0..50_000)
+        .map(|n| format!("d{n}"))
+        .filter(|name| shard(name) == id);
+    let writes = others.map(|name| Write::put(Table::Device, name, row.clone()));
+    net.ledger
+        .propose(id, net.ledger.term(id).unwrap(), writes.collect())
+        .await
+        .unwrap();
+
+    net.set_owner(id, Some(1));
+    assert_eq!(
+        owner.gateway_of(&client("z")),
+        Some(NodeId(1)),
+        "messages to its own topics find it"
+    );
+    let second = net.connect(2, "z", connect_request(None)).await.unwrap();
+    assert!(second > first);
+    let update = request(Verb::Update, r#"{"state":{"reported":{"a":1}}}"#);
+    net.router(2).shadow(&device("z"), update).await.unwrap();
+    assert!(
+        owner.local().owned(&[id]).is_err(),
+        "lists and counts are not served yet"
+    );
+
+    net.wait_until_served().await;
+    let record = net.view(1, "z").await.unwrap().record;
+    assert_eq!((record.epoch, record.presence), (second, Presence::Online));
+    assert_eq!(owner.gateway_of(&client("z")), Some(NodeId(2)));
 }

@@ -52,9 +52,7 @@ impl Group {
         leader: LeaderId<u64>,
         members: &Membership<u64, EmptyNode>,
     ) -> bool {
-        let mut voters = members.voter_ids();
-        let is_alone = voters.next() == Some(self.node) && voters.next().is_none();
-        let in_doubt = is_alone && self.is_on_probation();
+        let in_doubt = self.is_on_probation() && members.voter_ids().eq([self.node]);
         if in_doubt {
             self.lease.relinquish(leader);
         }

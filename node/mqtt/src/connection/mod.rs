@@ -116,6 +116,8 @@ pub(crate) struct Connection<S, G: Admission> {
     written: usize,
     /// Everything was written, but TLS or WebSocket may still buffer data.
     needs_flush: bool,
+    /// The low bits of the time of the last turn, if that turn sent output without any input.
+    pushed_at: Option<u8>,
     timer: Timer,
     /// Time of the last complete packet, or of substantial progress on a large one.
     heard: Tick,
@@ -169,6 +171,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             out: opened.out,
             written: 0,
             needs_flush: false,
+            pushed_at: None,
             heard: now,
             stalled: None,
             judged: opened.judged,

@@ -1,11 +1,11 @@
 //! One poll of an open connection: read, handle packets, and write the responses in one batch.
 
 use std::{
-    pin::Pin,
+    pin::{Pin, pin},
     task::{Context, Poll, ready},
 };
 
-use tokio::io::ReadBuf;
+use tokio::{io::ReadBuf, task::yield_now};
 use umbel_core::time::Tick;
 
 use super::{
@@ -37,6 +37,14 @@ const PROGRESS_BYTES: usize = 1_000;
 /// Spare capacity above which the buffer of a partial packet is shrunk.
 const PARTIAL_SLACK_BYTES: usize = 512;
 
+/// A subscriber that was sent a message this recently is likely to get more.
+const BUSY_WITHIN_MS: u8 = 2;
+
+/// Fits into the padding of a connection. A wrapped value only causes a needless yield.
+const fn low_bits(now: Tick) -> u8 {
+    now.millis().to_le_bytes()[0]
+}
+
 impl<S: Stream, G: Admission> Connection<S, G> {
     /// Drives the connection until it is idle. Resolves when the connection must close.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
@@ -60,6 +68,15 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             return Poll::Ready(Close::with_reason(reason, cause));
         }
         let now = self.edge.now();
+        if self
+            .pushed_at
+            .take()
+            .is_some_and(|at| low_bits(now).wrapping_sub(at) <= BUSY_WITHIN_MS)
+        {
+            // Tokio runs a woken task next, so each message to a busy subscriber would get its own
+            // system call. Let the other ready publishers run first.
+            ready!(pin!(yield_now()).poll(cx));
+        }
         lend_write(self.out.buffer_mut());
         let ended = with_read(|read| self.rounds(cx, now, read));
         reclaim_write(self.out.buffer_mut(), &mut self.written);
@@ -112,6 +129,8 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             }
             match self.session.poll_output(cx, now, &mut self.out) {
                 Poll::Ready(result) => {
+                    self.pushed_at =
+                        (budget == self.edge.limits.packets_per_turn).then(|| low_bits(now));
                     is_idle = false;
                     result?;
                 },

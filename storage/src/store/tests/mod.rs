@@ -1,5 +1,6 @@
 //! A shared suite for the disk and in-memory state stores, and disk-only tests.
 
+mod buffer;
 mod damage;
 mod full;
 mod pinned;

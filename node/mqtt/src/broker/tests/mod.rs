@@ -11,6 +11,7 @@ mod cluster;
 mod cluster_random;
 mod cluster_retained;
 mod cluster_shared;
+mod costs;
 mod durable;
 mod durable_exactly_once;
 mod expiry;

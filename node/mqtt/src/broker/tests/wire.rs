@@ -65,8 +65,10 @@ impl Authenticator for AllowAll {
     }
 }
 
-struct Node {
-    broker: Arc<Broker>,
+pub(super) struct Node {
+    pub(super) broker: Arc<Broker>,
+    pub(super) log: MemoryLedger,
+    pub(super) edge: Arc<ServerContext<BrokerAdmission>>,
     address: SocketAddr,
     _running: Running,
     _rounds: GatewayTasks,
@@ -74,9 +76,10 @@ struct Node {
 }
 
 impl Node {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let clock: Arc<TestClock> = Arc::default();
-        let ledger: Arc<dyn Ledger> = Arc::new(MemoryLedger::new(4));
+        let log = MemoryLedger::new(4);
+        let ledger: Arc<dyn Ledger> = Arc::new(log.clone());
         let broker = Broker::standalone(
             Config::default(),
             Arc::clone(&ledger),
@@ -112,6 +115,8 @@ impl Node {
         let address = listeners.address("test").expect("started");
         Self {
             broker,
+            log,
+            edge,
             address,
             _running: running,
             _rounds: rounds,

@@ -1,0 +1,228 @@
+//! Write-behind buffer for the rows that connects and shadow updates change.
+//!
+//! The log already holds these changes, so a crash only means a longer replay. A flush writes each
+//! row once, in key order, as if all buffered entries were one entry.
+
+use std::ops::Bound;
+
+use umbel_core::ids::ShardId;
+
+use super::{
+    StateStore,
+    apply::{self, Plan},
+    rows::{Row, RowError, Rows, row_key, split},
+    shard::{Applied, Shard},
+};
+use crate::{
+    crash, digest,
+    metrics::state as names,
+    space::WritePurpose,
+    state::{
+        AppliedMark, Digest, INLINE_BYTES_MAX, INLINE_WRITES_MAX, State as _, StateError,
+        changed_bytes, is_small,
+    },
+    table::{Operation, Table, Write},
+};
+
+/// Queues are left out, because each scan of a queue would skip all its buffered deletions.
+const TABLES: [Table; 3] = [Table::Device, Table::Shadow, Table::Applied];
+/// Limit per shard. A flush blocks the shard's writes for a few milliseconds.
+pub(super) const BYTES_MAX: usize = 128 << 10;
+/// Memory of a map entry.
+const ROW_BYTES: usize = 96;
+
+/// The index and metadata of a log entry.
+type Position<'a> = (u64, &'a [u8]);
+
+#[derive(Debug, Default)]
+pub(super) struct WriteBuffer {
+    rows: Plan,
+    bytes: usize,
+    /// The last buffered entry, unless `rows` is empty.
+    index: u64,
+    meta: Vec<u8>,
+}
+
+impl WriteBuffer {
+    pub(super) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    fn accepts(&self, writes: &[Write]) -> bool {
+        !writes.is_empty()
+            && writes.iter().all(|write| TABLES.contains(&write.table))
+            && changed_bytes(writes)
+                .is_some_and(|bytes| self.bytes + bytes + writes.len() * ROW_BYTES <= BYTES_MAX)
+    }
+
+    fn add(&mut self, shard: ShardId, (index, meta): Position<'_>, writes: &[Write]) {
+        for write in writes {
+            let value = if let Operation::Put(value) = &write.operation {
+                Some(value.clone())
+            } else {
+                None
+            };
+            let bytes = |value: &Option<Vec<u8>>| {
+                ROW_BYTES + write.key.len() + value.as_ref().map_or(0, Vec::len)
+            };
+            self.bytes += bytes(&value);
+            let replaced = self
+                .rows
+                .insert(row_key(shard, write.table as u8, &write.key), value);
+            self.bytes -= replaced.as_ref().map_or(0, bytes);
+        }
+        self.index = index;
+        meta.clone_into(&mut self.meta);
+    }
+}
+
+/// Reads check the buffer first, and a flush clears it last, so no read misses a change.
+impl Shard {
+    pub(super) fn get(&self, rows: &Rows, key: &[u8]) -> Result<Option<Vec<u8>>, RowError> {
+        let buffered = self.buffer.read().rows.get(key).cloned();
+        buffered.map_or_else(|| rows.get(key), Ok)
+    }
+
+    pub(super) fn scan(
+        &self,
+        rows: &Rows,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Row>, RowError> {
+        let start = after
+            .filter(|after| *after >= prefix)
+            .map_or(Bound::Included(prefix), Bound::Excluded);
+        let (mut merged, mut deletions) = (Plan::new(), 0);
+        let buffer = self.buffer.read();
+        for (key, value) in buffer.rows.range::<[u8], _>((start, Bound::Unbounded)) {
+            if !key.starts_with(prefix) || merged.len() - deletions == limit {
+                break;
+            }
+            deletions += usize::from(value.is_none());
+            merged.insert(key.clone(), value.clone());
+        }
+        drop(buffer);
+        let stored = rows.scan(prefix, after, limit.saturating_add(deletions))?;
+        if merged.is_empty() {
+            return Ok(stored);
+        }
+        for (key, value) in stored {
+            merged.entry(key).or_insert(Some(value));
+        }
+        Ok(merged
+            .into_iter()
+            .filter_map(|(key, value)| Some((key, value?)))
+            .take(limit)
+            .collect())
+    }
+}
+
+impl StateStore {
+    /// Returns `None` if the write would block.
+    pub(super) fn write_behind(
+        &self,
+        id: ShardId,
+        position: Position<'_>,
+        writes: &[Write],
+    ) -> Option<Result<(), StateError>> {
+        let shard = self
+            .intact_shard(id)
+            .ok()
+            .filter(|shard| !shard.is_behind())?;
+        let mut applied = shard.applied.try_lock()?;
+        let mut buffer = shard.buffer.write();
+        if position.0 > buffer.index.max(applied.mark.index) && buffer.accepts(writes) {
+            crash::point("state.apply.before");
+            buffer.add(id, position, writes);
+            crash::point("state.apply.after");
+            return Some(Ok(()));
+        }
+        let is_quick = is_small(writes)
+            && buffer.rows.len() <= INLINE_WRITES_MAX
+            && buffer.bytes <= INLINE_BYTES_MAX;
+        drop(buffer);
+        is_quick.then(|| self.write_through(id, &mut applied, position, writes))
+    }
+
+    pub(super) fn write_through(
+        &self,
+        id: ShardId,
+        applied: &mut Applied,
+        position: Position<'_>,
+        writes: &[Write],
+    ) -> Result<(), StateError> {
+        self.flush_shard(id, applied)?;
+        // Reapplying the last entry is harmless. Index 0 is both a real entry and "nothing applied".
+        if position.0 < applied.mark.index {
+            return Ok(());
+        }
+        let plan = self.with_rows(id, |rows| apply::plan(rows, id, writes))?;
+        self.store(id, applied, position, &plan)
+    }
+
+    fn store(
+        &self,
+        id: ShardId,
+        applied: &mut Applied,
+        (index, meta): Position<'_>,
+        plan: &Plan,
+    ) -> Result<(), StateError> {
+        if !self.space.admits(WritePurpose::Maintenance) {
+            return Err(StateError::Full);
+        }
+        crash::point("state.apply.before");
+        let changed = self.with_rows(id, |rows| {
+            self.ensure_not_behind(id)?;
+            apply::apply(rows, id, applied, index, meta, plan)
+        })?;
+        crash::point("state.apply.after");
+        names::applied(changed);
+        Ok(())
+    }
+
+    /// After an error, the buffer keeps its rows.
+    pub(super) fn flush_shard(&self, id: ShardId, applied: &mut Applied) -> Result<(), StateError> {
+        let shard = self.intact_shard(id)?;
+        let buffer = shard.buffer.read();
+        if !buffer.rows.is_empty() {
+            self.store(id, applied, (buffer.index, &buffer.meta), &buffer.rows)?;
+            drop(buffer);
+            shard.buffer.write().clear();
+        }
+        Ok(())
+    }
+
+    pub(super) fn flush_all(&self) {
+        let shards = self.shards.iter().enumerate();
+        for (at, shard) in shards.filter(|(_, shard)| !shard.buffer.read().rows.is_empty()) {
+            let flushed = self.flush_shard(self.id_at(at), &mut shard.applied.lock());
+            // The next flush retries after a full disk, and damage is reported already.
+            if let Err(StateError::Io(detail)) = flushed {
+                self.quarantine(self.id_at(at), &detail);
+            }
+        }
+    }
+
+    /// The position that a flush would reach. Writes nothing, because the disk may be full.
+    pub(super) fn buffered_mark(&self, id: ShardId) -> Result<AppliedMark, StateError> {
+        let shard = self.intact_shard(id)?;
+        let (applied, buffer) = (shard.applied.lock(), shard.buffer.read());
+        if buffer.rows.is_empty() {
+            return Ok(applied.mark.clone());
+        }
+        let mut digest = applied.mark.digest;
+        for (row_key, value) in &buffer.rows {
+            let (table, key) = split(row_key);
+            let hash = |value: &Vec<u8>| digest::hash_row(table, key, value);
+            let stored = self.with_rows(id, |rows| rows.get(row_key))?;
+            digest = stored.iter().map(hash).fold(digest, Digest::minus);
+            digest = value.iter().map(hash).fold(digest, Digest::plus);
+        }
+        Ok(AppliedMark {
+            index: buffer.index,
+            digest,
+            meta: buffer.meta.clone(),
+        })
+    }
+}
