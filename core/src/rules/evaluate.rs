@@ -154,6 +154,14 @@ impl<'a> Input<'a> {
         Some(())
     }
 
+    fn current<'r>(&'r self, row: Row<'r, 'a>) -> &'r Value<'a> {
+        let payload = &self.message.payload;
+        row.unwrap_or_else(|| {
+            self.payload
+                .get_or_init(|| Value::parse(payload).unwrap_or(Value::Bytes(payload)))
+        })
+    }
+
     fn evaluate(&self, expression: &'a Expression, row: Row<'_, 'a>) -> Option<Value<'a>> {
         self.charge(STEP_COST)?;
         let payload = &self.message.payload;
@@ -163,15 +171,14 @@ impl<'a> Input<'a> {
             Expression::Bool(flag) => Value::Bool(*flag),
             Expression::Number(number) => Value::Number(Number(number.0.as_ref().into())),
             Expression::Text(text) => text.as_str().into(),
-            Expression::Row => row
-                .unwrap_or_else(|| {
-                    self.payload
-                        .get_or_init(|| Value::parse(payload).unwrap_or(Value::Bytes(payload)))
-                })
-                .clone(),
+            Expression::Row => self.current(row).clone(),
             Expression::Payload => row.cloned().unwrap_or(Value::Bytes(payload)),
             Expression::Field(object, name) => {
-                let object = self.evaluate(object, row)?;
+                let object = if matches!(**object, Expression::Row) {
+                    self.current(row)
+                } else {
+                    &self.evaluate(object, row)?
+                };
                 self.charge(object.fields()?.len())?;
                 object.get(name)?.clone()
             },

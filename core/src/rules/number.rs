@@ -73,6 +73,9 @@ impl Number<'_> {
 
     /// Writes `10.0` as `10`, as version 2016-03-23 does.
     pub(super) fn as_json(&self) -> &str {
+        if !self.0.ends_with('0') {
+            return &self.0;
+        }
         match self.0.split_once('.') {
             Some((whole, fraction)) if fraction.bytes().all(|digit| digit == b'0') => whole,
             Some(_) | None => &self.0,
@@ -156,12 +159,19 @@ impl Number<'_> {
             Arithmetic::Multiply => (left.0.checked_mul(right.0)?, left.1 + right.1),
             Arithmetic::Divide | Arithmetic::Remainder => return None,
         };
-        let width = places + 1 + usize::from(digits < 0);
-        let mut text = format!("{digits:0width$}");
+        let (mut buffer, mut text) = (itoa::Buffer::new(), String::with_capacity(24));
+        let unsigned = buffer.format(digits.unsigned_abs());
+        let (whole, fraction) = unsigned.split_at(unsigned.len().saturating_sub(places));
+        if digits < 0 {
+            text.push('-');
+        }
+        text.push_str(if whole.is_empty() { "0" } else { whole });
         if places > 0 {
-            let point = text.len() - places;
-            text.truncate(text.trim_end_matches('0').len().max(point + 1));
-            text.insert(point, '.');
+            text.push('.');
+            let shortest = text.len() + 1;
+            text.extend(std::iter::repeat_n('0', places - fraction.len()));
+            text.push_str(fraction);
+            text.truncate(text.trim_end_matches('0').len().max(shortest));
         }
         Some(Self(text.into()))
     }

@@ -47,6 +47,10 @@ impl<'a> Reader<'a> {
 
     /// Skips whitespace, and returns the next byte without consuming it.
     fn token(&mut self) -> Option<u8> {
+        match *self.rest().first()? {
+            ..=b' ' => {},
+            byte => return Some(byte),
+        }
         self.skip(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
         self.rest().first().copied()
     }
@@ -55,6 +59,11 @@ impl<'a> Reader<'a> {
         (self.token()? == expected).then(|| self.at += 1)
     }
 
+    #[expect(
+        clippy::inline_always,
+        reason = "the call costs as much as reading a scalar"
+    )]
+    #[inline(always)]
     fn value(&mut self, depth: usize) -> Option<Value<'a>> {
         Some(match self.token()? {
             _ if depth > DEPTH_MAX => return None,
@@ -78,6 +87,7 @@ impl<'a> Reader<'a> {
         })
     }
 
+    #[inline(never)]
     fn list<T>(
         &mut self,
         end: u8,
@@ -95,10 +105,15 @@ impl<'a> Reader<'a> {
         Some(items)
     }
 
+    #[expect(
+        clippy::inline_always,
+        reason = "the call costs as much as reading a short string"
+    )]
+    #[inline(always)]
     fn string(&mut self) -> Option<Cow<'a, str>> {
         self.take_token(b'"')?;
         let start = self.at;
-        self.skip(|byte| !matches!(byte, b'"' | b'\\' | ..b' '));
+        self.at += plain_bytes(self.rest());
         if self.take(*b"\"") {
             return self.text.get(start..self.at - 1).map(Cow::from);
         }
@@ -130,6 +145,27 @@ impl<'a> Reader<'a> {
         }
         self.text.get(start..self.at)
     }
+}
+
+/// Counts the bytes before the first quote, backslash or control character, eight at a time.
+#[inline]
+fn plain_bytes(bytes: &[u8]) -> usize {
+    let all = |byte| u64::from_le_bytes([byte; 8]);
+    // Sets the high bit of the first byte that is below `limit`.
+    let below = |word: u64, limit| word.wrapping_sub(all(limit)) & !word & all(0x80);
+    let (words, tail) = bytes.as_chunks::<8>();
+    for (index, word) in words.iter().enumerate() {
+        let word = u64::from_le_bytes(*word);
+        let found = below(word ^ all(b'"'), 1) | below(word ^ all(b'\\'), 1) | below(word, b' ');
+        if found != 0 {
+            return index * 8 + found.trailing_zeros() as usize / 8;
+        }
+    }
+    words.len() * 8
+        + tail
+            .iter()
+            .take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' '))
+            .count()
 }
 
 #[cfg(test)]

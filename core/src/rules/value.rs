@@ -59,9 +59,10 @@ impl<'a> Value<'a> {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Self> {
+        // Names often differ only in a number at their end.
         self.fields()?
             .iter()
-            .rfind(|(known, _)| known == name)
+            .rfind(|(known, _)| known.as_bytes().last() == name.as_bytes().last() && known == name)
             .map(|(_, value)| value)
     }
 
