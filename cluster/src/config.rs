@@ -16,6 +16,8 @@ pub struct Config {
     /// How many shards the cluster has; fixed when it was created.
     pub shards: u16,
     pub limits: Limits,
+    /// The runtime that proposes commands, if it is not that of the Raft groups.
+    pub work: Option<tokio::runtime::Handle>,
     /// Leader heartbeat interval.
     pub heartbeat: Duration,
     /// Lower bound of the random election timeout that follows the lease of a silent owner.
@@ -129,6 +131,7 @@ impl Config {
             node,
             shards,
             limits: Limits::default(),
+            work: None,
             heartbeat: Duration::from_millis(150),
             election_min: Duration::from_millis(450),
             election_max: ELECTION_TIMEOUT,

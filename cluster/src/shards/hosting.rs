@@ -45,11 +45,18 @@ impl Shards {
     pub(super) fn register_replica(&self, shard: Arc<Shard>) {
         self.hosted.add(&shard);
         let (log, meters) = (Arc::clone(&self.log), Arc::clone(&self.meters));
+        // A batcher waits behind the backlog of its proposers, so a busy node writes larger entries.
+        let work = self
+            .config
+            .work
+            .clone()
+            .filter(|_| shard.id != ShardId::META);
         let batcher = batcher::run(shard, log, meters);
         let fatal = Arc::clone(&self.parts.fatal);
-        self.batchers
-            .lock()
-            .spawn(critical_task("a batcher", fatal, batcher));
+        self.batchers.lock().spawn_on(
+            critical_task("a batcher", fatal, batcher),
+            &work.unwrap_or_else(tokio::runtime::Handle::current),
+        );
     }
 
     /// Bootstraps a cluster: creates the meta group and all missing shards with this node as sole

@@ -51,6 +51,8 @@ pub(super) struct Stores {
     pub(super) state: Arc<StateStore>,
     /// The node's current incarnation.
     pub(super) boot: Boot,
+    /// The main runtime.
+    work: tokio::runtime::Handle,
     /// Holds the data directory lock. Dropped last.
     folder: DataDir,
 }
@@ -106,6 +108,7 @@ impl Stores {
             log,
             state,
             boot,
+            work: tokio::runtime::Handle::current(),
             folder,
         })
     }
@@ -134,9 +137,11 @@ impl Disk {
             log,
             state,
             boot,
+            work,
             folder,
         } = stores;
-        let settings = shards_config(config, &me, boot);
+        let mut settings = shards_config(config, &me, boot);
+        settings.work = Some(work);
         let is_alone = transport.is_none();
         let shards = Shards::start(
             settings,
