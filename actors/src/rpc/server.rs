@@ -77,6 +77,10 @@ async fn ready(shard: &Shard, request: &FleetRequest) -> Result<(), Refused> {
     if shard.is_recovered(shard.owned_term()?) || is_certificate_lookup(request) {
         return Ok(());
     }
+    if matches!(request, FleetRequest::Resync(_)) {
+        // Connects would overtake the waiting list, and the sweep would then mark them as lost.
+        return Err(Refused::NotOwner);
+    }
     let client = single_client(request);
     let term = || {
         client

@@ -160,6 +160,24 @@ async fn a_new_owner_serves_a_device_before_it_has_loaded_the_shard() {
         Some(NodeId(1)),
         "messages to its own topics find it"
     );
+    let list = Resync {
+        shard: id,
+        term: net.ledger.term(id).unwrap(),
+        boot: 1,
+        round: 1,
+        is_first: true,
+        is_last: true,
+        connected: Vec::new(),
+        opening: Vec::new(),
+        ended: Vec::new(),
+    };
+    let response = owner
+        .serve(NodeId(2), FleetRequest::Resync(Box::new(list)))
+        .await;
+    assert!(
+        matches!(response, FleetResponse::NotOwner(_)),
+        "a list that waited would lack the next connect"
+    );
     let second = net.connect(2, "z", connect_request(None)).await.unwrap();
     assert!(second > first);
     let update = request(Verb::Update, r#"{"state":{"reported":{"a":1}}}"#);

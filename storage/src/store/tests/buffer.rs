@@ -58,7 +58,10 @@ proptest! {
                 95 => disk.state().flush(),
                 96 => assert_eq!(disk.state().checkpoint(S).unwrap(), mark),
                 97 => assert_eq!(disk.state().snapshot(S).unwrap().mark, mark),
-                98 => disk.state().drop_shard(S).unwrap(),
+                98 => {
+                    disk.state().drop_shard(S).unwrap();
+                    disk.state().checkpoint(S).unwrap();
+                },
                 99 => disk.crash(),
                 _ => {},
             }

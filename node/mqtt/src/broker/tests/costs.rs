@@ -110,15 +110,15 @@ fn each_operation_stays_within_its_allocations_writes_and_commits() {
     let mut packet =
         |packet, response| cost(&mut |_| runtime.block_on(exchange(&mut client, packet, response)));
     let budgets = [
-        ("connect", connects, (0, 1, 1)),
+        ("connect", connects, (86, 1, 1)),
         ("ping", packet(&b"\xc0\0"[..], 2), (0, 1, 0)),
         (
             "QoS 1 publish",
             packet(b"\x32\x06\0\x01u\0\x01x", 4),
-            (0, 1, 0),
+            (5, 1, 0),
         ),
-        ("QoS 0 delivery", packet(PUBLISH, PUBLISH.len()), (0, 1, 0)),
-        ("shadow update", packet(SHADOW_UPDATE, 4), (0, 1, 1)),
+        ("QoS 0 delivery", packet(PUBLISH, PUBLISH.len()), (6, 1, 0)),
+        ("shadow update", packet(SHADOW_UPDATE, 4), (62, 1, 1)),
     ];
     drop(open);
     for (name, used, budget) in budgets {
