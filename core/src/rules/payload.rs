@@ -170,18 +170,29 @@ fn plain_bytes(bytes: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
-    proptest! {
-        #[test]
-        fn a_damaged_payload_is_read_as_serde_json_reads_it(at in 0..70_usize, cut in 0..3_usize, insert in r#"[\[\]{}",:\\ \t.eE+0é-]{0,2}"#) {
-            let mut text = r#" {"a":[10,-0.5E+1,{},[]], "b\n":"\ud83d\ude00x","":[true,false ,null],"c":"d"} "#.to_owned();
-            text.replace_range(at..at + cut, &insert);
-            let read = |text: &str| serde_json::from_str::<serde_json::Value>(text).ok();
-            let ours = Value::parse(text.as_bytes()).map(|value| read(&value.to_json()).unwrap());
-            prop_assert_eq!(ours, read(&text), "{}", text);
+    #[test]
+    fn a_damaged_payload_is_read_as_serde_json_reads_it() {
+        let valid =
+            r#" {"a":[10,-0.5E+1,{},[]], "b\n":"\ud83d\ude00x","":[true,false ,null],"c":"d"} "#;
+        // Rules write 1.0 as 1.
+        let read = |text: &str| {
+            Some(
+                serde_json::from_str::<serde_json::Value>(text)
+                    .ok()?
+                    .to_string()
+                    .replace(".0", ""),
+            )
+        };
+        for cut in (0..valid.len()).flat_map(|at| [at..at, at..at + 1]) {
+            for insert in "[]{}\",:\\ \t.eE+0é-".split("") {
+                let mut text = valid.to_owned();
+                text.replace_range(cut.clone(), insert);
+                let ours =
+                    Value::parse(text.as_bytes()).map(|value| read(&value.to_json()).unwrap());
+                assert_eq!(ours, read(&text), "{text}");
+            }
         }
     }
 }

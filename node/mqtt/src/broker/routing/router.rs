@@ -201,6 +201,22 @@ impl Router {
         is_free(picked).then(|| Receiver::new(picked))
     }
 
+    /// Returns the shared subscriptions that match a topic.
+    pub(crate) fn groups(&self, topic: &str) -> Vec<Filter> {
+        let mut groups = Vec::new();
+        self.trie.read().for_each_match(topic, |found| {
+            if let Match::Shared(group) = found {
+                groups.extend(
+                    group
+                        .iter()
+                        .find_map(|(_, target)| target.shared.as_deref())
+                        .cloned(),
+                );
+            }
+        });
+        groups
+    }
+
     /// Returns the members that satisfy `holds` and are at least as ready as `worst`. The readiest
     /// come first, and ties rotate.
     pub(crate) fn members(

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use umbel_core::{
-    ids::ShardId,
+    ids::{NodeId, ShardId},
     message::{Message, Qos},
 };
-use umbel_storage::{Ledger, ProposeError, Reachability, Table};
+use umbel_storage::{Boot, Ledger, ProposeError, Reachability, Table};
 
 use super::{
     fixture::{V5, connect_as, messages},
@@ -423,4 +423,20 @@ async fn a_full_remote_offline_group_does_not_block_publishers() {
     }
     let mut away = net.connect(1, durable(&name)).await;
     assert_eq!(payloads(&take(&mut away, 2).await), ["0", "1"]);
+}
+
+#[tokio::test]
+async fn a_message_reaches_a_group_whose_shard_the_restarted_gateway_then_loads() {
+    let mut net = TestCluster::new(1).await;
+    let mut member = net.connect(1, durable("member")).await;
+    subscribe(&mut member, "$share/g/a", Qos::AtLeastOnce).await;
+    member.disconnect().await;
+    net.sites = vec![net.build_node(NodeId(1), Boot(2), 1)];
+    let published = net
+        .broker(1)
+        .start_publish(message("a", "1", Qos::AtLeastOnce));
+    net.broker(1).start();
+    assert_eq!(published.await, Ok(()));
+    let mut member = net.connect(1, durable("member")).await;
+    assert_eq!(payloads_of(&mut member, 1).await, ["1"]);
 }

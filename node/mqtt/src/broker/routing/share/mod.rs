@@ -118,6 +118,8 @@ impl Routing {
                 .table()
                 .find(&letter.message.topic, &mut found);
             let mut late: Vec<_> = found.shared.into_iter().map(|found| found.filter).collect();
+            // A shard that this node has acquired meanwhile is in the router, not in the table.
+            late.extend(routing.router.groups(&letter.message.topic));
             late.sort_unstable();
             late.dedup();
             late.retain(|filter| !known.contains(filter));

@@ -152,7 +152,7 @@ impl TestCluster {
         net
     }
 
-    fn build_node(&self, id: NodeId, boot: Boot, nodes: u64) -> TestNode {
+    pub(super) fn build_node(&self, id: NodeId, boot: Boot, nodes: u64) -> TestNode {
         let view = Arc::new(MemoryNodes::new(id, boot));
         for other in (1..=nodes).map(NodeId).filter(|other| *other != id) {
             let peer = Peer {
