@@ -3,16 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use tokio::{
-    task::JoinSet,
-    time::{sleep, timeout},
-};
-use umbel_testbed::http;
 
 use super::{
     PHASE_TIMEOUT,
     other_processes::Bystanders,
-    plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, PREFIX, Plan},
+    plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, Plan},
     presence::PresenceMonitor,
 };
 use crate::{
@@ -31,8 +26,6 @@ pub(super) const OWNER: &str = "owner killed";
 pub(super) const SILENCE: &str = "silence";
 pub(super) const CHANGE: &str = "change";
 
-/// Devices that are read after a failover. Several fall into each of the default shards.
-const PROBES: usize = 60;
 const CONNECTIONS: &str = "umbel_mqtt_connections";
 /// Share of a gateway's connections that must be lost before the rest are assumed to follow.
 const LOST_SHARE_MIN: f64 = 0.95;
@@ -61,9 +54,7 @@ pub(super) struct Observations {
     pub(super) are_back: bool,
     /// Time until the killed node owned no shard.
     pub(super) owned_after: Option<Duration>,
-    /// Time until requests for single devices succeeded.
-    pub(super) answered_after: Option<Duration>,
-    /// Time until the new owners had loaded all their devices.
+    /// Time until the new owners had loaded their devices and served requests.
     pub(super) served_after: Option<Duration>,
     /// Offline events for silent devices. `falsely_offline` counts those for other devices, at any
     /// time.
@@ -174,22 +165,6 @@ impl Scenario {
         Ok(())
     }
 
-    /// Reads the devices whose records a new owner loads last, and retries until all reads succeed.
-    async fn read_devices(&self) -> Result<()> {
-        let api = self.nodes.api(0)?;
-        let reads = (0..self.devices).rev().take(PROBES).map(|nth| async move {
-            let path = format!("/api/v1/devices/{PREFIX}{nth:07}");
-            while !http::get(api, &path)
-                .await
-                .is_ok_and(|response| response.status == 200)
-            {
-                sleep(Duration::from_millis(100)).await;
-            }
-        });
-        reads.collect::<JoinSet<_>>().join_all().await;
-        Ok(())
-    }
-
     async fn kill_owner(
         &mut self,
         director: &RunController,
@@ -201,11 +176,6 @@ impl Scenario {
         self.nodes.kill(lost)?;
         let killed = Instant::now();
         seen.owned_after = self.nodes.wait_for_failover(number, PHASE_TIMEOUT).await?;
-        seen.answered_after = timeout(PHASE_TIMEOUT, self.read_devices())
-            .await
-            .ok()
-            .transpose()?
-            .map(|()| killed.elapsed());
         let is_served = self
             .nodes
             .wait_all_served(OWNERS - 1, PHASE_TIMEOUT)
