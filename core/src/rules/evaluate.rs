@@ -13,6 +13,7 @@ use super::{
     number::{Arithmetic, Number},
     syntax::{Expression, Operator, Projection, Select, Template},
     value::{Field, Value},
+    wanted::WantedFields,
 };
 use crate::{message::Message, streams::parse_basic_ingest};
 
@@ -34,6 +35,7 @@ pub struct Input<'a> {
     pub(super) message: &'a Message,
     pub(super) environment: &'a dyn Environment,
     pub(super) trace_id: OnceCell<u128>,
+    pub(super) wanted: WantedFields,
     payload: OnceCell<Value<'a>>,
     budget: Cell<usize>,
 }
@@ -47,6 +49,7 @@ impl<'a> Input<'a> {
             message,
             environment,
             trace_id: OnceCell::new(),
+            wanted: WantedFields::ALL,
             payload: OnceCell::new(),
             budget: Cell::new(0),
         }
@@ -158,7 +161,7 @@ impl<'a> Input<'a> {
         let payload = &self.message.payload;
         row.unwrap_or_else(|| {
             self.payload
-                .get_or_init(|| Value::parse(payload).unwrap_or(Value::Bytes(payload)))
+                .get_or_init(|| Value::parse(payload, self.wanted).unwrap_or(Value::Bytes(payload)))
         })
     }
 

@@ -14,6 +14,7 @@ use super::{
     number::{Arithmetic, Number},
     uuid,
     value::Value,
+    wanted::WantedFields,
 };
 use crate::spelling::nearest;
 
@@ -246,7 +247,7 @@ fn topic<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
         if call.arguments.is_empty() {
             topic
         } else {
-            topic.split('/').nth(call.index(0)?.checked_sub(1)?)?
+            topic.split(['/']).nth(call.index(0)?.checked_sub(1)?)?
         }
         .into(),
     )
@@ -322,7 +323,7 @@ fn decode<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     else {
         return Some(Value::Null);
     };
-    let document = Value::parse(text.as_bytes()).map(|value| value.detached());
+    let document = Value::parse(text.as_bytes(), WantedFields::ALL).map(|value| value.detached());
     Some(document.unwrap_or_else(|| text.into()))
 }
 

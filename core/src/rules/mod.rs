@@ -11,13 +11,17 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 mod value;
+mod wanted;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde_json::json;
 
 pub use self::evaluate::{Environment, Input};
-use self::syntax::{Select, Template};
+use self::{
+    syntax::{Select, Template},
+    wanted::WantedFields,
+};
 use crate::{
     ids::Name,
     json::JsonObject,
@@ -35,6 +39,8 @@ const SQL_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug)]
 pub struct Rule {
     select: Select,
+    /// The fields that the statement and the topics of `actions` read.
+    wanted: WantedFields,
     /// `None` if only basic ingest triggers the rule.
     pub filter: Option<Filter>,
     pub actions: Vec<Action>,
@@ -60,14 +66,18 @@ impl Rule {
         spec.text("description")?;
         let sql = spec.required("sql", |spec, field| spec.text_up_to(field, SQL_BYTES_MAX))?;
         let (select, filter) = parser::statement(sql).map_err(|error| spec.error("sql", error))?;
+        let actions: Vec<_> = spec
+            .objects("actions", ACTIONS_MAX)?
+            .iter()
+            .map(Action::read)
+            .collect::<Result<_, _>>()?;
+        let topics = actions.iter().filter_map(|action| action.topic.as_ref());
         Ok(Self {
+            wanted: WantedFields::of_select(&select)
+                | WantedFields::of_all(topics.flat_map(|topic| &topic.0)),
             select,
             filter,
-            actions: spec
-                .objects("actions", ACTIONS_MAX)?
-                .iter()
-                .map(Action::read)
-                .collect::<Result<_, _>>()?,
+            actions,
             error_action: spec
                 .object("error_action")?
                 .as_ref()
@@ -88,6 +98,15 @@ impl Rule {
             .iter()
             .chain(&self.error_action)
             .any(|action| action.is_reserved)
+    }
+}
+
+impl Input<'_> {
+    /// Parses the payload faster, but is then valid only for these rules and their `actions`.
+    #[must_use]
+    pub fn only_for<'r>(mut self, rules: impl Iterator<Item = &'r Rule>) -> Self {
+        self.wanted = rules.fold(WantedFields::NONE, |wanted, rule| wanted | rule.wanted);
+        self
     }
 }
 

@@ -119,6 +119,9 @@ impl Number<'_> {
     }
 
     pub(super) fn compare(&self, other: &Self) -> Option<Ordering> {
+        if let Some((left, right, _)) = self.aligned(other) {
+            return Some(left.cmp(&right));
+        }
         // Rounding preserves the order, so only a tie needs all digits.
         match self.to_f64()?.partial_cmp(&other.to_f64()?)? {
             Ordering::Equal if self.0 != other.0 => Some(self.exact()?.cmp(&other.exact()?)),
@@ -128,35 +131,42 @@ impl Number<'_> {
 
     /// Returns the digits of a short number, and how many of them follow the point.
     fn scaled(&self) -> Option<(i64, usize)> {
-        let unsigned = self.0.trim_start_matches('-');
+        let (sign, unsigned) = match self.0.as_bytes() {
+            [b'-', unsigned @ ..] => (-1, unsigned),
+            unsigned => (1, unsigned),
+        };
         let (mut digits, mut places) = (0_i64, 0);
-        for (index, byte) in unsigned.bytes().enumerate() {
+        for (index, byte) in unsigned.iter().enumerate() {
             match byte {
                 b'0'..=b'9' if index < 18 => digits = digits * 10 + i64::from(byte - b'0'),
                 b'.' => places = unsigned.len() - index - 1,
                 _ => return None,
             }
         }
-        Some((
-            if self.0.starts_with('-') {
-                -digits
-            } else {
-                digits
-            },
-            places,
-        ))
+        Some((sign * digits, places))
     }
 
-    /// Avoids big integers, which cost as much as the rest of a typical rule. `None` if it needs them.
-    fn calculate_short(&self, operation: Arithmetic, other: &Self) -> Option<Self> {
+    /// Returns the digits of two short numbers, scaled to the same number of places.
+    fn aligned(&self, other: &Self) -> Option<(i64, i64, usize)> {
         let (left, right) = (self.scaled()?, other.scaled()?);
         let places = left.1.max(right.1);
         let align =
             |(digits, own): (i64, usize)| (own..places).try_fold(digits, |n, _| n.checked_mul(10));
+        Some((align(left)?, align(right)?, places))
+    }
+
+    /// Avoids big integers, which cost as much as the rest of a typical rule. `None` if it needs them.
+    fn calculate_short(&self, operation: Arithmetic, other: &Self) -> Option<Self> {
         let (digits, places) = match operation {
-            Arithmetic::Add => (align(left)?.checked_add(align(right)?)?, places),
-            Arithmetic::Subtract => (align(left)?.checked_sub(align(right)?)?, places),
-            Arithmetic::Multiply => (left.0.checked_mul(right.0)?, left.1 + right.1),
+            Arithmetic::Add | Arithmetic::Subtract => {
+                let (left, right, places) = self.aligned(other)?;
+                let sign = if operation == Arithmetic::Add { 1 } else { -1 };
+                (left.checked_add(right.checked_mul(sign)?)?, places)
+            },
+            Arithmetic::Multiply => {
+                let (left, right) = (self.scaled()?, other.scaled()?);
+                (left.0.checked_mul(right.0)?, left.1 + right.1)
+            },
             Arithmetic::Divide | Arithmetic::Remainder => return None,
         };
         let (mut buffer, mut text) = (itoa::Buffer::new(), String::with_capacity(24));
@@ -227,6 +237,7 @@ mod tests {
                 let expected = left.calculate_long(operation, &right).unwrap();
                 prop_assert_eq!(left.calculate(operation, &right).unwrap().0, expected.0);
             }
+            prop_assert_eq!(left.compare(&right), left.exact().partial_cmp(&right.exact()));
         }
     }
 }

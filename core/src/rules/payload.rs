@@ -1,168 +1,221 @@
 //! Parses a JSON payload in one pass.
 //!
 //! `serde_json` returns the digits of a number only as a raw value, and then reads nested values
-//! once per level.
+//! once per level. Even for a flat object, that takes several times as long.
 
 use std::borrow::Cow;
 
-use super::{number::Number, value::Value};
+use super::{
+    number::Number,
+    value::{Field, Value},
+    wanted::WantedFields,
+};
 
 /// A payload that is nested deeper counts as binary.
 const DEPTH_MAX: usize = 32;
 
+/// What was read, and the position after it. A position that is passed by value stays in a register.
+type Read<T> = Option<(T, usize)>;
+
 impl<'a> Value<'a> {
-    pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
-        let text = str::from_utf8(bytes).ok()?.trim_start_matches('\u{feff}');
-        let mut reader = Reader { text, at: 0 };
-        reader.value(0).filter(|_| reader.token().is_none())
+    /// The result may omit top-level fields that are not `wanted`.
+    pub(super) fn parse(bytes: &'a [u8], wanted: WantedFields) -> Option<Self> {
+        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        let reader = Reader(str::from_utf8(bytes).ok()?);
+        let (value, end) = reader.value(0, 0, wanted)?;
+        reader.token(end).is_none().then_some(value)
     }
 }
 
-struct Reader<'a> {
-    text: &'a str,
-    at: usize,
-}
+#[derive(Clone, Copy)]
+struct Reader<'a>(&'a str);
 
+#[expect(
+    clippy::inline_always,
+    reason = "a call costs as much as reading a scalar"
+)]
 impl<'a> Reader<'a> {
-    fn rest(&self) -> &'a [u8] {
-        self.text.as_bytes().get(self.at..).unwrap_or_default()
+    fn byte(self, at: usize) -> Option<u8> {
+        self.0.as_bytes().get(at).copied()
     }
 
-    /// Returns the number of skipped bytes.
-    fn skip(&mut self, accepts: impl Fn(u8) -> bool) -> usize {
-        let rest = self.rest();
-        let count = rest
-            .iter()
-            .position(|byte| !accepts(*byte))
-            .unwrap_or(rest.len());
-        self.at += count;
-        count
-    }
-
-    fn take<const N: usize>(&mut self, expected: [u8; N]) -> bool {
-        let is_next = self.rest().first_chunk() == Some(&expected);
-        self.at += if is_next { N } else { 0 };
-        is_next
-    }
-
-    /// Skips whitespace, and returns the next byte without consuming it.
-    fn token(&mut self) -> Option<u8> {
-        match *self.rest().first()? {
-            ..=b' ' => {},
-            byte => return Some(byte),
-        }
-        self.skip(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r'));
-        self.rest().first().copied()
-    }
-
-    fn take_token(&mut self, expected: u8) -> Option<()> {
-        (self.token()? == expected).then(|| self.at += 1)
-    }
-
-    #[expect(
-        clippy::inline_always,
-        reason = "the call costs as much as reading a scalar"
-    )]
+    /// Skips whitespace, and returns the next byte with its own position.
     #[inline(always)]
-    fn value(&mut self, depth: usize) -> Option<Value<'a>> {
-        Some(match self.token()? {
-            _ if depth > DEPTH_MAX => return None,
-            b'{' => Value::Object(
-                self.list(b'}', depth, |reader| {
-                    let name = reader.string()?;
-                    reader.take_token(b':')?;
-                    Some((name, reader.value(depth + 1)?))
-                })?
-                .into(),
-            ),
-            b'[' => Value::Array(
-                self.list(b']', depth, |reader| reader.value(depth + 1))?
-                    .into(),
-            ),
-            b'"' => Value::Text(self.string()?),
-            b'n' if self.take(*b"null") => Value::Null,
-            b't' if self.take(*b"true") => Value::Bool(true),
-            b'f' if self.take(*b"false") => Value::Bool(false),
-            _ => Value::Number(Number(self.number()?.into())),
+    fn token(self, mut at: usize) -> Read<u8> {
+        loop {
+            let byte = self.byte(at)?;
+            // The first comparison decides for compact JSON.
+            if byte > b' ' || !matches!(byte, b' ' | b'\t' | b'\n' | b'\r') {
+                return Some((byte, at));
+            }
+            at += 1;
+        }
+    }
+
+    #[inline(always)]
+    fn after(self, expected: u8, at: usize) -> Option<usize> {
+        let (byte, at) = self.token(at)?;
+        (byte == expected).then_some(at + 1)
+    }
+
+    fn value(self, at: usize, depth: usize, wanted: WantedFields) -> Read<Value<'a>> {
+        let (_, at) = self.token(at)?;
+        Some(match self.0.as_bytes().get(at..)? {
+            [b'{', ..] => {
+                let mut fields = Vec::new();
+                let end = self.list(at, b'}', depth, |at| {
+                    self.field(at, depth + 1, wanted, &mut fields)
+                })?;
+                (Value::Object(fields.into()), end)
+            },
+            [b'[', ..] => {
+                let mut items = Vec::new();
+                let end = self.list(at, b']', depth, |at| {
+                    let (item, end) = self.value(at, depth + 1, WantedFields::ALL)?;
+                    items.push(item);
+                    Some(end)
+                })?;
+                (Value::Array(items.into()), end)
+            },
+            [b'"', ..] => {
+                let (text, end) = self.string(at + 1)?;
+                (Value::Text(text), end)
+            },
+            [b'n', b'u', b'l', b'l', ..] => (Value::Null, at + 4),
+            [b't', b'r', b'u', b'e', ..] => (Value::Bool(true), at + 4),
+            [b'f', b'a', b'l', b's', b'e', ..] => (Value::Bool(false), at + 5),
+            _ => {
+                let end = self.number(at)?;
+                (Value::Number(Number(self.0.get(at..end)?.into())), end)
+            },
         })
     }
 
-    #[inline(never)]
-    fn list<T>(
-        &mut self,
+    /// Reads the items between the bracket at `at` and the bracket `end`.
+    #[inline(always)]
+    fn list(
+        self,
+        mut at: usize,
         end: u8,
         depth: usize,
-        item: impl Fn(&mut Self) -> Option<T>,
-    ) -> Option<Vec<T>> {
-        self.at += 1;
-        let mut items = Vec::with_capacity(if depth == 0 { 32 } else { 0 });
-        while self.take_token(end).is_none() {
-            if !items.is_empty() {
-                self.take_token(b',')?;
-            }
-            items.push(item(self)?);
+        mut item: impl FnMut(usize) -> Option<usize>,
+    ) -> Option<usize> {
+        if let Some(at) = self.after(end, at + 1) {
+            return Some(at);
         }
-        Some(items)
+        if depth >= DEPTH_MAX {
+            return None;
+        }
+        loop {
+            let separator;
+            (separator, at) = self.token(item(at + 1)?)?;
+            if separator != b',' {
+                return (separator == end).then_some(at + 1);
+            }
+        }
     }
 
-    #[expect(
-        clippy::inline_always,
-        reason = "the call costs as much as reading a short string"
-    )]
     #[inline(always)]
-    fn string(&mut self) -> Option<Cow<'a, str>> {
-        self.take_token(b'"')?;
-        let start = self.at;
-        self.at += plain_bytes(self.rest());
-        if self.take(*b"\"") {
-            return self.text.get(start..self.at - 1).map(Cow::from);
+    fn field(
+        self,
+        at: usize,
+        depth: usize,
+        wanted: WantedFields,
+        fields: &mut Vec<Field<'a>>,
+    ) -> Option<usize> {
+        let start = self.after(b'"', at)?;
+        if let Some(name) = self.plain_string(start)
+            && !wanted.contains(name)
+        {
+            return self.skip(self.after(b':', start + name.len() + 1)?, depth);
         }
-        self.escaped_string(start - 1).map(Cow::from)
+        let (name, at) = self.string(start)?;
+        let (value, end) = self.value(self.after(b':', at)?, depth, WantedFields::ALL)?;
+        fields.push((name, value));
+        Some(end)
+    }
+
+    /// Validates a value without keeping it.
+    #[inline(always)]
+    fn skip(self, at: usize, depth: usize) -> Option<usize> {
+        match self.token(at)? {
+            (b'"', at) if let Some(text) = self.plain_string(at + 1) => Some(at + text.len() + 2),
+            (b'-' | b'0'..=b'9', at) => self.number(at),
+            _ => Some(self.value(at, depth, WantedFields::NONE)?.1),
+        }
+    }
+
+    /// `start` follows the opening quote.
+    fn string(self, start: usize) -> Read<Cow<'a, str>> {
+        if let Some(text) = self.plain_string(start) {
+            let end = start + text.len();
+            return Some((self.0.get(start..end)?.into(), end + 1));
+        }
+        let (text, end) = self.escaped_string(start - 1)?;
+        Some((text.into(), end))
+    }
+
+    /// Returns the content of a string that has no escapes.
+    #[inline(always)]
+    fn plain_string(self, start: usize) -> Option<&'a [u8]> {
+        let rest = self.0.as_bytes().get(start..)?;
+        let (text, rest) = rest.split_at_checked(plain_bytes(rest))?;
+        (rest.first() == Some(&b'"')).then_some(text)
     }
 
     #[cold]
-    fn escaped_string(&mut self, quote: usize) -> Option<String> {
-        let mut strings = serde_json::Deserializer::from_str(self.text.get(quote..)?).into_iter();
-        let text = strings.next()?.ok();
-        self.at = quote + strings.byte_offset();
-        text
+    fn escaped_string(self, quote: usize) -> Read<String> {
+        let mut strings = serde_json::Deserializer::from_str(self.0.get(quote..)?).into_iter();
+        Some((strings.next()?.ok()?, quote + strings.byte_offset()))
     }
 
-    fn number(&mut self) -> Option<&'a str> {
-        let start = self.at;
-        let digits =
-            |reader: &mut Self| (reader.skip(|byte| byte.is_ascii_digit()) > 0).then_some(());
-        self.take(*b"-");
-        if !self.take(*b"0") {
-            digits(self)?;
+    #[inline(always)]
+    fn number(self, mut at: usize) -> Option<usize> {
+        at += usize::from(self.byte(at)? == b'-');
+        at = if self.byte(at)? == b'0' {
+            at + 1
+        } else {
+            self.digits(at)?
+        };
+        if self.byte(at) == Some(b'.') {
+            at = self.digits(at + 1)?;
         }
-        if self.take(*b".") {
-            digits(self)?;
+        if matches!(self.byte(at), Some(b'e' | b'E')) {
+            at += usize::from(matches!(self.byte(at + 1)?, b'+' | b'-'));
+            at = self.digits(at + 1)?;
         }
-        if self.take(*b"e") || self.take(*b"E") {
-            let _is_signed = self.take(*b"+") || self.take(*b"-");
-            digits(self)?;
+        Some(at)
+    }
+
+    #[inline(always)]
+    fn digits(self, start: usize) -> Option<usize> {
+        let mut at = start;
+        while self.byte(at).is_some_and(|byte| byte.is_ascii_digit()) {
+            at += 1;
         }
-        self.text.get(start..self.at)
+        (at > start).then_some(at)
     }
 }
 
 /// Counts the bytes before the first quote, backslash or control character, eight at a time.
-#[inline]
+#[expect(clippy::inline_always, reason = "most strings are short")]
+#[inline(always)]
 fn plain_bytes(bytes: &[u8]) -> usize {
     let all = |byte| u64::from_le_bytes([byte; 8]);
     // Sets the high bit of the first byte that is below `limit`.
     let below = |word: u64, limit| word.wrapping_sub(all(limit)) & !word & all(0x80);
-    let (words, tail) = bytes.as_chunks::<8>();
-    for (index, word) in words.iter().enumerate() {
+    let mut rest = bytes;
+    while let Some((word, next)) = rest.split_first_chunk() {
         let word = u64::from_le_bytes(*word);
-        let found = below(word ^ all(b'"'), 1) | below(word ^ all(b'\\'), 1) | below(word, b' ');
+        // Flipping one bit puts the quote directly after the control characters.
+        let found = below(word ^ all(2), b'!') | below(word ^ all(b'\\'), 1);
         if found != 0 {
-            return index * 8 + found.trailing_zeros() as usize / 8;
+            return bytes.len() - rest.len() + found.trailing_zeros() as usize / 8;
         }
+        rest = next;
     }
-    words.len() * 8
-        + tail
+    bytes.len() - rest.len()
+        + rest
             .iter()
             .take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' '))
             .count()
@@ -189,10 +242,24 @@ mod tests {
             for insert in "[]{}\",:\\ \t.eE+0é-".split("") {
                 let mut text = valid.to_owned();
                 text.replace_range(cut.clone(), insert);
-                let ours =
-                    Value::parse(text.as_bytes()).map(|value| read(&value.to_json()).unwrap());
+                let parse = |wanted| Value::parse(text.as_bytes(), wanted);
+                let ours = parse(WantedFields::ALL).map(|value| read(&value.to_json()).unwrap());
                 assert_eq!(ours, read(&text), "{text}");
+                assert_eq!(
+                    parse(WantedFields::NONE).is_some(),
+                    ours.is_some(),
+                    "{text}"
+                );
             }
+        }
+    }
+
+    #[test]
+    fn the_depth_limit_applies_also_to_unwanted_fields() {
+        for wanted in [WantedFields::ALL, WantedFields::NONE] {
+            let nested = |depth| r#"{"a":"#.repeat(depth) + "1" + &"}".repeat(depth);
+            assert!(Value::parse(nested(DEPTH_MAX).as_bytes(), wanted).is_some());
+            assert!(Value::parse(nested(DEPTH_MAX + 1).as_bytes(), wanted).is_none());
         }
     }
 }

@@ -1,4 +1,4 @@
-use std::net::IpAddr;
+use std::{iter::once, net::IpAddr};
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -39,8 +39,14 @@ fn message(payload: &str) -> Message {
 
 fn run(sql: &str, payload: &str) -> Result<Option<String>, String> {
     let (rule, message) = (rule(&json!({"sql": sql}))?, message(payload));
-    let result = rule.evaluate(&Input::new(&message, &Fixed))?;
-    Ok(result.map(|bytes| String::from_utf8(bytes.into()).unwrap()))
+    let input = || Input::new(&message, &Fixed);
+    let result = rule.evaluate(&input());
+    assert_eq!(
+        rule.evaluate(&input().only_for(once(&rule))),
+        result,
+        "{sql}"
+    );
+    Ok(result?.map(|bytes| String::from_utf8(bytes.into()).unwrap()))
 }
 
 #[test]
@@ -159,7 +165,7 @@ fn only_the_author_can_choose_a_reserved_topic() {
             )?,
             message(r#"{"to":"$aws/things/a/shadow/update"}"#),
         );
-        rule.actions[0].topic(&Input::new(&message, &Fixed))
+        rule.actions[0].topic(&Input::new(&message, &Fixed).only_for(once(&rule)))
     };
     assert_eq!(
         topic("$$aws/things/${topic(2)}/shadow/update").unwrap(),

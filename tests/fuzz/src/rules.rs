@@ -21,7 +21,8 @@ impl Environment for Fixed {
     }
 }
 
-/// Invariants: parsing and evaluation never panic, and a second evaluation has the same result.
+/// Invariants: parsing and evaluation never panic, a second evaluation has the same result, and so has
+/// an evaluation that skips the fields that the rule does not read.
 pub fn run(data: &[u8]) -> bool {
     let text = String::from_utf8_lossy(data);
     let (sql, payload) = text.rsplit_once('\n').unwrap_or((&text, "{}"));
@@ -42,5 +43,7 @@ pub fn run(data: &[u8]) -> bool {
     let input = Input::new(&message, &Fixed);
     let first = rule.evaluate(&input);
     assert_eq!(first, rule.evaluate(&input));
+    let partial = Input::new(&message, &Fixed).only_for(std::iter::once(&rule));
+    assert_eq!(first, rule.evaluate(&partial));
     true
 }

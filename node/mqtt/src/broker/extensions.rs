@@ -21,8 +21,8 @@ pub trait Rules: Send + Sync {
 pub struct RuleEffects {
     /// The message reached a rule through basic ingest, and is not delivered to subscribers.
     pub is_consumed: bool,
-    /// Resolves to `false` if the publisher should send the message again.
-    pub done: BoxFuture<'static, bool>,
+    /// The actions that have not finished. Each resolves to `false` if the publisher should send the message again.
+    pub pending: Vec<BoxFuture<'static, bool>>,
 }
 
 pub trait Artifacts: Send + Sync {

@@ -156,10 +156,9 @@ impl Rules for RuleEngine {
         if message.publisher.as_ref() == Some(&self.publisher) {
             return None;
         }
-        let done = Run::start(&self, message)?;
         Some(RuleEffects {
+            pending: Run::start(&self, message)?,
             is_consumed: parse_basic_ingest(&message.topic).is_some(),
-            done,
         })
     }
 }

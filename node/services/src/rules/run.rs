@@ -51,23 +51,17 @@ impl<'a> Run<'a> {
     pub(super) fn start(
         engine: &'a Arc<RuleEngine>,
         message: &Message,
-    ) -> Option<BoxFuture<'static, bool>> {
+    ) -> Option<Vec<BoxFuture<'static, bool>>> {
         let mut run = Self::new(engine, message.publisher.is_none());
-        let pending = run.apply(message).then_some(run.pending)?;
-        Some(Box::pin(async {
-            let mut is_done = true;
-            for rule in pending {
-                is_done &= rule.await;
-            }
-            is_done
-        }))
+        run.apply(message).then_some(run.pending)
     }
 
     /// Returns whether a rule matches the topic.
     fn apply(&mut self, message: &Message) -> bool {
         let rules = self.engine.rules.load();
         let matching = rules.matching(&message.topic);
-        let input = Input::new(message, self.engine.as_ref());
+        let input = Input::new(message, self.engine.as_ref())
+            .only_for(matching.iter().map(|active| &active.rule));
         for active in &matching {
             let result = active.rule.evaluate(&input).transpose();
             active.meter.record_message(matches!(result, Some(Ok(_))));

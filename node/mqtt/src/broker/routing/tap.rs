@@ -46,20 +46,27 @@ impl Routing {
             .rules
             .get()
             .filter(|rules| !rules.is_empty());
-        let Some(RuleEffects { is_consumed, done }) =
-            rules.and_then(|rules| Arc::clone(rules).apply(message))
+        let Some(RuleEffects {
+            is_consumed,
+            pending,
+        }) = rules.and_then(|rules| Arc::clone(rules).apply(message))
         else {
             return;
         };
-        let done = start(Box::pin(async {
-            if done.await {
-                Outcome::Done
-            } else {
-                Outcome::Unavailable
-            }
-        }));
         tapped.is_taken = true;
         tapped.is_consumed |= is_consumed;
+        if pending.is_empty() {
+            return;
+        }
+        let done = start(Box::pin(async {
+            let mut outcome = Outcome::Done;
+            for actions in pending {
+                if !actions.await {
+                    outcome = Outcome::Unavailable;
+                }
+            }
+            outcome
+        }));
         if message.qos > Qos::AtMostOnce && !matches!(author, Author::Unverified) {
             tapped.stored = std::mem::replace(&mut tapped.stored, NOTHING).and(done);
         }

@@ -1,0 +1,73 @@
+//! The top-level fields of a payload that rules read. The parser validates the other fields, but does not store them.
+
+use std::ops::BitOr;
+
+use super::syntax::{Expression, Projection, Select};
+
+/// A Bloom filter of field names: it may contain more names than were added, but never fewer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WantedFields(u64);
+
+impl WantedFields {
+    pub(super) const NONE: Self = Self(0);
+    pub(super) const ALL: Self = Self(u64::MAX);
+
+    /// Names often differ only in a number at their end.
+    fn named(name: &[u8]) -> Self {
+        let last = name.last().copied().unwrap_or_default();
+        Self(1 << (name.len().wrapping_mul(11).wrapping_add(last.into()) % 64))
+    }
+
+    pub(super) fn contains(self, name: &[u8]) -> bool {
+        self.0 & Self::named(name).0 != 0
+    }
+
+    pub(super) fn of_select(select: &Select) -> Self {
+        Self::of_all(&select.condition)
+            | match &select.projection {
+                // `SELECT *` passes the bytes on without parsing them.
+                Projection::Value(Expression::Row) => Self::NONE,
+                Projection::Value(expression) => Self::of(expression),
+                Projection::Items(items) => Self::of_all(items.iter().map(|(_, item)| item)),
+            }
+    }
+
+    pub(super) fn of_all<'a>(expressions: impl IntoIterator<Item = &'a Expression>) -> Self {
+        let each = expressions.into_iter().map(Self::of);
+        each.fold(Self::NONE, Self::bitor)
+    }
+
+    fn of(expression: &Expression) -> Self {
+        match expression {
+            Expression::Undefined
+            | Expression::Null
+            | Expression::Bool(_)
+            | Expression::Number(_)
+            | Expression::Text(_)
+            | Expression::Payload => Self::NONE,
+            Expression::Row => Self::ALL,
+            Expression::Field(object, name) if matches!(**object, Expression::Row) => {
+                Self::named(name.as_bytes())
+            },
+            // A nested query reads the items of its source, not the payload.
+            Expression::Field(source, _) | Expression::Query(_, source) => Self::of(source),
+            Expression::Array(items) | Expression::Call(_, items, _) => Self::of_all(items),
+            Expression::Object(fields) => Self::of_all(fields.iter().map(|(_, value)| value)),
+            Expression::Chain(first, rest) => {
+                Self::of(first) | Self::of_all(rest.iter().map(|(_, operand)| operand))
+            },
+            Expression::Case(subject, branches, otherwise) => {
+                let branches = branches.iter().flat_map(|(value, result)| [value, result]);
+                Self::of(subject) | Self::of_all(branches) | Self::of(otherwise)
+            },
+        }
+    }
+}
+
+impl BitOr for WantedFields {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
