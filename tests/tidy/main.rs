@@ -270,3 +270,14 @@ fn an_ignored_test_is_a_system_test_or_is_listed_as_manual() {
     }
     assert!(system_tests > 20, "only {system_tests} were found");
 }
+
+/// Crates that are optimized for size link the generic functions that their dependencies have compiled.
+#[test]
+fn the_release_profile_optimizes_every_crate() {
+    let text = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    let manifest: toml::Table = text.parse().unwrap();
+    let packages = &manifest["profile"]["release"]["package"];
+    for (name, settings) in packages.as_table().unwrap() {
+        assert_ne!(settings.get("opt-level"), Some(&0.into()), "{name}");
+    }
+}
