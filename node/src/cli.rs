@@ -31,8 +31,11 @@ impl Cli {
 
     /// Parses the arguments of the process, and exits on a usage error.
     pub(crate) fn from_arguments() -> Self {
-        Self::from_arg_matches(&Self::documented().get_matches())
-            .unwrap_or_else(|error| error.exit())
+        // Only help and errors need the complete help, which takes longer to build than most commands run.
+        Self::try_parse().unwrap_or_else(|_| {
+            Self::from_arg_matches(&Self::documented().get_matches())
+                .unwrap_or_else(|error| error.exit())
+        })
     }
 }
 

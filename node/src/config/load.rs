@@ -164,7 +164,8 @@ fn display_path(path: Option<&Path>) -> String {
 }
 
 fn typed(table: &Table, place: impl Fn() -> String) -> Result<Raw, ConfigError> {
-    let typed = table.clone().try_into();
+    // Through text, because a second deserializer would compile the whole configuration twice.
+    let typed = toml::from_str(&table.to_string());
     typed.map_err(|e: toml::de::Error| ConfigError::Syntax {
         place: place(),
         detail: with_suggestion(e.message()),
