@@ -301,6 +301,9 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
+    /// The certificates in use are the state of the process, which these tests share.
+    static PROCESS: Mutex<()> = Mutex::new(());
+
     fn warnings(text: &str, now: Timestamp) -> Vec<String> {
         let folder = tempfile::tempdir().unwrap();
         let authority = CertificateAuthority::create(folder.path(), "ours", NOW).unwrap();
@@ -322,6 +325,7 @@ mod tests {
 
     #[test]
     fn exposed_listeners_cause_warnings() {
+        let _alone = PROCESS.lock();
         let password = "identity = \"password\"";
         let proxied = "identity = \"client-id\"\nproxy_protocol = true";
         for (text, told) in [
@@ -355,6 +359,7 @@ mod tests {
 
     #[test]
     fn a_warning_starts_a_month_before_expiry() {
+        let _alone = PROCESS.lock();
         let text = listener("tls", "0.0.0.0:8883", "identity = \"certificate\"");
         let after = |days: u64| NOW + std::time::Duration::from_hours(24 * days);
         assert!(warnings(&text, after(366)).is_empty());
@@ -373,6 +378,7 @@ mod tests {
     /// A node is rarely restarted on the day its certificate expires.
     #[test]
     fn expiry_is_reported_while_the_node_runs() {
+        let _alone = PROCESS.lock();
         let text = listener("tls", "0.0.0.0:8883", "identity = \"certificate\"");
         assert!(warnings(&text, NOW).is_empty());
         assert!(certificate_warnings(NOW).is_empty());
@@ -386,6 +392,7 @@ mod tests {
 
     #[test]
     fn an_overdue_renewal_is_reported_until_it_succeeds() {
+        let _alone = PROCESS.lock();
         not_renewed("server.pem", Some("the disk is full".to_owned()));
         let found = certificate_warnings(NOW);
         assert!(
