@@ -102,3 +102,34 @@ fn a_restore_names_unfinished_actions_and_holds_them_until_the_hold_is_deleted()
         missing.retain(|part| !topic.contains(part));
     }
 }
+
+#[test]
+fn a_restore_names_the_firmware_files_that_must_be_uploaded_again() {
+    let mut node = ConfiguredNode::start(CONFIG, |_| {});
+    let [image, config] =
+        ["door.bin", "umbel.toml"].map(|name| node.folder().join(name).display().to_string());
+    fs::write(&image, "firmware").unwrap();
+    let upload = |node: &ConfiguredNode| {
+        let command = ["artifact", "upload", "door-2", &image, "--version", "2"];
+        succeed(&[&["ctl", "--server", &node.server()], &command[..]].concat());
+    };
+    upload(&node);
+    let file = back_up(&node);
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
+    fs::remove_dir_all(node.folder().join("data")).unwrap();
+
+    let summary = succeed(&["restore", "--in", &file, "--config", &config]);
+    assert!(summary.contains("upload` again: door-2"), "{summary}");
+    node.start_again();
+    upload(&node);
+    let path = succeed(&[
+        "ctl",
+        "--server",
+        &node.server(),
+        "artifact",
+        "url",
+        "door-2",
+    ]);
+    assert_eq!(node.http("GET", path.trim(), &[], b"").text(), "firmware");
+}

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use umbel_actors::{ports::Clock as _, relocate_media};
 use umbel_cluster::meta::restore_encryption_key;
 use umbel_core::{
+    catalog::Kind,
     cluster::Release,
     events::FileId,
     ids::{NodeId, ShardId},
@@ -41,7 +42,7 @@ struct RestoreSummary {
     has_keys: bool,
     /// The actions that can repeat.
     unfinished: Vec<String>,
-    /// Lines about history and media files.
+    /// Lines about history, media and firmware files.
     files: String,
 }
 
@@ -97,7 +98,8 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
         ""
     } else {
         " CA keys, if the catalog has any, have to be imported again (`umbel ca import`): the \
-         backup has none, or --passphrase-file is missing."
+         backup has none, or --passphrase-file is missing. For the same reason, apply the secrets of \
+         sinks, channels and authorizers again, and replace the tokens that sign AWS calls."
     };
     let created_at = Timestamp::from_millis(archive.manifest.created_at);
     Ok(format!(
@@ -174,6 +176,13 @@ async fn fill(
     }
     // The hold must be newer than the backup's commands, even if this machine's clock is behind.
     let catalog = store.catalog(now.max(created_at))?;
+    let artifacts = catalog.read(|catalog| catalog.snapshot(Kind::Artifact));
+    if !artifacts.is_empty() {
+        let names: Vec<_> = artifacts.iter().map(|(name, _)| name.as_str()).collect();
+        restored.files += "\nA backup has no firmware files. Devices cannot download these artifacts until you \
+                           run `umbel ctl artifact upload` again: ";
+        restored.files += &names.join(", ");
+    }
     restored.unfinished = unfinished::list(&ledger, &catalog)?;
     if args.hold {
         unfinished::hold(&catalog).await?;
