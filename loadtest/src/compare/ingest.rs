@@ -62,7 +62,7 @@ pub(crate) struct IngestArgs {
     /// Number of metrics per report. Text fields pad the report to 512 bytes.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=24))]
     metrics: u32,
-    /// Number of rounds. The result shows the medians.
+    /// Number of rounds. The result shows the medians, or the means with `--rules`.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) rounds: u32,
     /// Measure the cost of SQL rules instead, on four nodes with `--devices` connections each.
@@ -193,6 +193,7 @@ impl IngestArgs {
         for (level, cost) in stages {
             let before = usage(node.id())?.cpu;
             let took = self.publish(&mut clients, level).await?;
+            sleep(SETTLE).await;
             *cost = self.seconds_per_million(usage(node.id())?.cpu.saturating_sub(before));
             if level == TELEMETRY {
                 rate = self.reports() as f64 / took.as_secs_f64();
@@ -224,6 +225,7 @@ impl IngestArgs {
         let mut clients = self.connect(broker.address).await?;
         let before = broker.usage()?.cpu;
         self.publish(&mut clients, TELEMETRY).await?;
+        sleep(SETTLE).await;
         let spent = broker.usage()?.cpu.saturating_sub(before);
         broker.stop().await?;
         Ok(self.seconds_per_million(spent))
@@ -271,7 +273,6 @@ impl IngestArgs {
         let took = began.elapsed();
         back.sort_by_key(|(n, _)| *n);
         clients.extend(back.into_iter().map(|(_, client)| client));
-        sleep(SETTLE).await;
         Ok(took)
     }
 

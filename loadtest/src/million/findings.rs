@@ -143,6 +143,10 @@ impl Figures<'_> {
             ),
             Finding::informational(
                 "their devices are served again",
+                when(self.seen.answered_after),
+            ),
+            Finding::informational(
+                "their shards are fully loaded",
                 when(self.seen.served_after),
             ),
             Finding::with_target("connections lost by it", "0", lost.to_string(), lost == 0),

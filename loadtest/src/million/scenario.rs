@@ -2,12 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use tokio::time::sleep;
+use umbel_testbed::http;
 
 use super::{
     PHASE_TIMEOUT,
     other_processes::Bystanders,
-    plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, Plan},
+    plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, PREFIX, Plan},
     presence::PresenceMonitor,
 };
 use crate::{
@@ -26,6 +28,8 @@ pub(super) const OWNER: &str = "owner killed";
 pub(super) const SILENCE: &str = "silence";
 pub(super) const CHANGE: &str = "change";
 
+/// Devices that are read after a failover. Several fall into each of the default shards.
+const PROBES: usize = 60;
 const CONNECTIONS: &str = "umbel_mqtt_connections";
 /// Share of a gateway's connections that must be lost before the rest are assumed to follow.
 const LOST_SHARE_MIN: f64 = 0.95;
@@ -54,7 +58,9 @@ pub(super) struct Observations {
     pub(super) are_back: bool,
     /// Time until the killed node owned no shard.
     pub(super) owned_after: Option<Duration>,
-    /// Time until the new owners had loaded their devices and served requests.
+    /// Time until requests for single devices succeeded.
+    pub(super) answered_after: Option<Duration>,
+    /// Time until the new owners had loaded all their devices.
     pub(super) served_after: Option<Duration>,
     /// Offline events for silent devices. `falsely_offline` counts those for other devices, at any
     /// time.
@@ -165,6 +171,26 @@ impl Scenario {
         Ok(())
     }
 
+    /// Reads the devices whose records a new owner loads last, and retries until all reads succeed.
+    ///
+    /// It spawns no task, because only this thread is in the network namespace of the nodes.
+    async fn read_devices(&self, since: Instant) -> Result<()> {
+        let api = self.nodes.api(0)?;
+        for nth in (0..self.devices).rev().take(PROBES) {
+            let path = format!("/api/v1/devices/{PREFIX}{nth:07}");
+            loop {
+                let failure = match http::get(api, &path).await {
+                    Ok(response) if response.status == 200 => break,
+                    Ok(response) => response.text(),
+                    Err(error) => error.to_string(),
+                };
+                ensure!(since.elapsed() < PHASE_TIMEOUT, "GET {path}: {failure}");
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+        Ok(())
+    }
+
     async fn kill_owner(
         &mut self,
         director: &RunController,
@@ -176,6 +202,8 @@ impl Scenario {
         self.nodes.kill(lost)?;
         let killed = Instant::now();
         seen.owned_after = self.nodes.wait_for_failover(number, PHASE_TIMEOUT).await?;
+        self.read_devices(killed).await?;
+        seen.answered_after = Some(killed.elapsed());
         let is_served = self
             .nodes
             .wait_all_served(OWNERS - 1, PHASE_TIMEOUT)
