@@ -75,3 +75,10 @@ export function humanize(name: string): string {
 export function capitalize(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
+
+const ACRONYMS = /\b(arn|aws|ca|gps|http|id|sasl|sni|sql|tls|url)(?=s?\b)/g;
+
+/** The label of an API field: `client_id` becomes "Client ID". */
+export function fieldLabel(name: string): string {
+  return capitalize(humanize(name).replace(ACRONYMS, (word) => word.toUpperCase()));
+}

@@ -1,6 +1,6 @@
 /** Derives a form's fields from a schema of the node's OpenAPI document. */
 import type { Spec } from '../catalog';
-import { capitalize, humanize } from '../format';
+import { capitalize, fieldLabel } from '../format';
 import { isObject } from '../json';
 
 export interface Schema {
@@ -43,7 +43,6 @@ export interface FormField {
 export const STORED_SECRET = 'set';
 /** Bounds recursive schemas. Deeper values get the key/value editor. */
 const DEPTH_MAX = 16;
-const ACRONYMS = /\b(arn|aws|ca|gps|http|id|sasl|sni|tls|url)(?=s?\b)/g;
 
 /** Replaces references with their targets, and unwraps nullable schemas. */
 export function inline(given: Schema, schemas: Record<string, Schema>, depth = 0): Schema {
@@ -83,7 +82,7 @@ export function fieldsOf(object: Schema, value: Spec): FormField[] {
     const isRequired = Boolean(
       object.required?.includes(name) || schema['x-required-for']?.includes(String(value.type)),
     );
-    const label = schema.title ?? capitalize(humanize(name).replace(ACRONYMS, (word) => word.toUpperCase()));
+    const label = schema.title ?? fieldLabel(name);
     return [{ name, label, schema, isRequired, isMain: isRequired || (order?.includes(name) ?? true) }];
   });
 }

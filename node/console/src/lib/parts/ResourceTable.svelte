@@ -1,7 +1,7 @@
 <!-- @component Lists the resources of any kind, with a button to create one. -->
 <script lang="ts">
   import { author, catalog } from '../catalog';
-  import { capitalize, humanize } from '../format';
+  import { fieldLabel } from '../format';
   import { formatCell, exampleCommand, kindOf, detailUrl } from '../kinds';
   import { load } from '../load.svelte';
   import { router } from '../router.svelte';
@@ -35,7 +35,7 @@
             <tr>
               <th>Name</th>
               {#each columns as member, at (member)}<th class={{ 'wide-only': at > 0 }}>
-                  {member === 'rights' ? 'Permissions' : capitalize(humanize(member))}
+                  {member === 'rights' ? 'Permissions' : fieldLabel(member)}
                 </th>{/each}
               <th class="wide-only">Changed</th>
             </tr>
