@@ -14,7 +14,7 @@ use super::{
 /// A payload that is nested deeper counts as binary.
 const DEPTH_MAX: usize = 32;
 
-/// What was read, and the position after it. A position that is passed by value stays in a register.
+/// A parsed item, and the position after it. A position that is passed by value stays in a register.
 type Read<T> = Option<(T, usize)>;
 
 impl<'a> Value<'a> {
