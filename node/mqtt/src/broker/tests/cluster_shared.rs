@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use umbel_actors::ports::Outbox as _;
 use umbel_core::{
-    ids::{NodeId, ShardId},
+    ids::{NodeId, SessionEpoch, ShardId},
     message::{Message, Qos},
 };
 use umbel_storage::{Boot, Ledger, ProposeError, Reachability, Table};
@@ -437,6 +438,22 @@ async fn a_message_reaches_a_group_whose_shard_the_restarted_gateway_then_loads(
         .start_publish(message("a", "1", Qos::AtLeastOnce));
     net.broker(1).start();
     assert_eq!(published.await, Ok(()));
+    let mut member = net.connect(1, durable("member")).await;
+    assert_eq!(payloads_of(&mut member, 1).await, ["1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_will_reaches_a_group_that_the_restarted_gateway_learns_of_late() {
+    let mut net = TestCluster::new(1).await;
+    let mut member = net.connect(1, durable("member")).await;
+    subscribe(&mut member, "$share/g/a", Qos::AtLeastOnce).await;
+    member.disconnect().await;
+    net.sites = vec![net.build_node(NodeId(1), Boot(2), 1)];
+    let will = message("a", "1", Qos::AtLeastOnce).into();
+    let published = net.broker(1).publish_will(SessionEpoch(1), will);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    net.broker(1).start();
+    published.await;
     let mut member = net.connect(1, durable("member")).await;
     assert_eq!(payloads_of(&mut member, 1).await, ["1"]);
 }

@@ -180,12 +180,17 @@ impl RouteTable {
 
     /// Returns whether every destination has sent a full snapshot.
     pub(in crate::broker) fn is_complete(&self) -> bool {
-        let is_complete = |dest| {
+        self.incomplete().next().is_none()
+    }
+
+    /// Returns the destinations that have not sent a full snapshot.
+    pub(in crate::broker) fn incomplete(&self) -> impl Iterator<Item = Dest> {
+        let blind = self.blind.iter().copied();
+        blind.filter(|dest| {
             self.sources
                 .get(dest)
-                .is_some_and(|source| source.is_complete)
-        };
-        self.blind.iter().all(is_complete)
+                .is_none_or(|source| !source.is_complete)
+        })
     }
 
     /// Returns whether the topic may have a remote subscriber.

@@ -95,7 +95,7 @@ impl Routing {
         all
     }
 
-    /// Waits briefly for missing snapshots, then delivers to the groups that they reveal. A blind
+    /// Waits for missing snapshots, then delivers to the groups that they reveal. A blind
     /// destination gets every message but must not pick group members itself.
     pub(super) fn share_with_late_groups(
         self: &Arc<Self>,
@@ -108,10 +108,10 @@ impl Routing {
         }
         let (routing, letter, known) = (Arc::clone(self), letter.clone(), known.to_vec());
         start(Box::pin(async move {
-            let until = Instant::now() + RetryPolicy::Never.owner_timeout();
-            while !routing.routes.table().is_complete() && Instant::now() < until {
-                time::sleep(RETRY_DELAY).await;
-            }
+            let otherwise = routing
+                .await_snapshots(letter.patience)
+                .await
+                .and(otherwise);
             let mut found = RemoteMatches::default();
             routing
                 .routes
@@ -124,8 +124,27 @@ impl Routing {
             late.dedup();
             late.retain(|filter| !known.contains(filter));
             let shared = routing.share(&letter.message, late, letter.patience, otherwise);
-            shared.outcome().await
+            shared.outcome().await.and(otherwise)
         }))
+    }
+
+    /// Fails if the groups of a shard stay unknown, because its persistent sessions could miss the
+    /// message. An unreachable gateway does not fail a publish.
+    async fn await_snapshots(&self, patience: RetryPolicy) -> Outcome {
+        let began = Instant::now();
+        let timeout = |dest| match dest {
+            Dest::Shard(_) => patience.owner_timeout(),
+            Dest::Node(_) => RetryPolicy::Never.owner_timeout(),
+        };
+        while self.routes.table().incomplete().map(timeout).max() > Some(began.elapsed()) {
+            time::sleep(RETRY_DELAY).await;
+        }
+        let is_shard = |dest| matches!(dest, Dest::Shard(_));
+        if self.routes.table().incomplete().any(is_shard) {
+            Outcome::Unavailable
+        } else {
+            Outcome::NoMatch
+        }
     }
 
     /// Wraps a message with a new ID, because each group's delivery is deduplicated separately.
