@@ -12,10 +12,7 @@ use super::Broker;
 
 pub trait Rules: Send + Sync {
     /// Runs the rules for a message that enters the cluster. Returns `None` if none matches its topic.
-    fn apply(self: Arc<Self>, message: &Message) -> Option<RuleEffects>;
-
-    /// A cheap check that precedes `apply`.
-    fn is_empty(&self) -> bool;
+    fn apply(&self, message: &Message) -> Option<RuleEffects>;
 }
 
 pub struct RuleEffects {

@@ -51,6 +51,7 @@ struct RuleSet {
 }
 
 pub struct RuleEngine {
+    this: Weak<Self>,
     rules: ArcSwap<RuleSet>,
     broker: Weak<Broker>,
     /// Weak, because the broker holds this engine and the sinks hold the broker.
@@ -69,6 +70,9 @@ impl RuleSet {
     }
 
     fn matching(&self, topic: &str) -> Vec<&Arc<ActiveRule>> {
+        if self.by_name.is_empty() {
+            return Vec::new();
+        }
         if let Some((name, rest)) = parse_basic_ingest(topic) {
             let accepts = |rule: &Rule| {
                 !rule.is_disabled
@@ -97,7 +101,8 @@ impl RuleSet {
 
 impl RuleEngine {
     pub fn new(broker: &Arc<Broker>, sinks: &Arc<Sinks>) -> Arc<Self> {
-        Arc::new(Self {
+        Arc::new_cyclic(|this| Self {
+            this: Weak::clone(this),
             rules: ArcSwap::from_pointee(RuleSet::empty(Resources::default())),
             broker: Arc::downgrade(broker),
             sinks: Arc::downgrade(sinks),
@@ -147,17 +152,13 @@ impl Environment for RuleEngine {
 }
 
 impl Rules for RuleEngine {
-    fn is_empty(&self) -> bool {
-        self.rules.load().by_name.is_empty()
-    }
-
-    fn apply(self: Arc<Self>, message: &Message) -> Option<RuleEffects> {
+    fn apply(&self, message: &Message) -> Option<RuleEffects> {
         // The run that republished this message has applied the rules to it.
         if message.publisher.as_ref() == Some(&self.publisher) {
             return None;
         }
         Some(RuleEffects {
-            pending: Run::start(&self, message)?,
+            pending: Run::start(self, message)?,
             is_consumed: parse_basic_ingest(&message.topic).is_some(),
         })
     }

@@ -25,7 +25,7 @@ type Failed = (Failure, bool);
 type Started = BoxFuture<'static, Result<(), Failed>>;
 
 pub(super) struct Run<'a> {
-    engine: &'a Arc<RuleEngine>,
+    engine: &'a RuleEngine,
     /// The revisions of the rules that led to the current message.
     chain: Vec<u64>,
     republishes: usize,
@@ -36,7 +36,7 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    const fn new(engine: &'a Arc<RuleEngine>, is_reaction: bool) -> Self {
+    const fn new(engine: &'a RuleEngine, is_reaction: bool) -> Self {
         Self {
             engine,
             chain: Vec::new(),
@@ -49,7 +49,7 @@ impl<'a> Run<'a> {
 
     /// Starts all actions before it returns, so results keep the order of their messages.
     pub(super) fn start(
-        engine: &'a Arc<RuleEngine>,
+        engine: &'a RuleEngine,
         message: &Message,
     ) -> Option<Vec<BoxFuture<'static, bool>>> {
         let mut run = Self::new(engine, message.publisher.is_none());
@@ -60,8 +60,11 @@ impl<'a> Run<'a> {
     fn apply(&mut self, message: &Message) -> bool {
         let rules = self.engine.rules.load();
         let matching = rules.matching(&message.topic);
-        let input = Input::new(message, self.engine.as_ref())
-            .only_for(matching.iter().map(|active| &active.rule));
+        if matching.is_empty() {
+            return false;
+        }
+        let input =
+            Input::new(message, self.engine).only_for(matching.iter().map(|active| &active.rule));
         for active in &matching {
             let result = active.rule.evaluate(&input).transpose();
             active.meter.record_message(matches!(result, Some(Ok(_))));
@@ -92,7 +95,8 @@ impl<'a> Run<'a> {
                 .rule
                 .error_action
                 .as_ref()
-                .map(|_| (Arc::clone(self.engine), message.clone(), self.is_reaction));
+                .and_then(|_| self.engine.this.upgrade())
+                .map(|engine| (engine, message.clone(), self.is_reaction));
             let (active, at) = (Arc::clone(active), message.received_at);
             self.pending.push(Box::pin(async move {
                 let (mut failures, mut needs_retry) = (Vec::new(), false);
@@ -124,7 +128,7 @@ impl<'a> Run<'a> {
                 !needs_retry
             }));
         }
-        !matching.is_empty()
+        true
     }
 
     fn act<'m>(

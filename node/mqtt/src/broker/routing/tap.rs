@@ -40,16 +40,11 @@ impl Routing {
     }
 
     fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
-        let rules = self
-            .common
-            .extensions
-            .rules
-            .get()
-            .filter(|rules| !rules.is_empty());
+        let rules = self.common.extensions.rules.get();
         let Some(RuleEffects {
             is_consumed,
             pending,
-        }) = rules.and_then(|rules| Arc::clone(rules).apply(message))
+        }) = rules.and_then(|rules| rules.apply(message))
         else {
             return;
         };
