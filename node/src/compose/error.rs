@@ -44,8 +44,6 @@ pub enum StartError {
     /// The device actors could not be started.
     #[error("fleet")]
     Fleet(#[from] umbel_actors::StartError),
-    #[error("passwords: {0}")]
-    Passwords(String),
     #[error("certificates")]
     Certificates(#[from] umbel_pki::PkiError),
     #[error("TLS: {0}")]

@@ -101,7 +101,7 @@ impl Node {
         describe_metrics();
         let (began, system) = (Instant::now(), Arc::new(SystemClock::start()));
         let clock = Arc::clone(&system) as Arc<dyn Clock>;
-        let (access, checks) = trust::build_access_control(config, &clock)?;
+        let (access, checks) = trust::build_access_control(config, &clock);
         let (disk, mut cluster, raft_runtime) =
             open_disk_and_join(config, &system, &metrics).await?;
         trust::load_users_and_policies(&cluster, &access).await;

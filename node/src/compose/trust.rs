@@ -13,7 +13,6 @@ use umbel_services::{certificates::Signers, identity::AccessControl, users::Pass
 
 use super::{
     cluster::Cluster,
-    error::StartError,
     tls::{TlsListeners, TrustedCatalogCas},
 };
 use crate::config::Config;
@@ -22,15 +21,14 @@ use crate::config::Config;
 pub(super) fn build_access_control(
     config: &Config,
     clock: &Arc<dyn Clock>,
-) -> Result<(Arc<AccessControl>, Arc<PasswordChecker>), StartError> {
-    let checks = PasswordChecker::new();
-    let checks = Arc::new(checks.map_err(|e| StartError::Passwords(e.to_string()))?);
+) -> (Arc<AccessControl>, Arc<PasswordChecker>) {
+    let checks = Arc::new(PasswordChecker::default());
     let access = AccessControl::new(
         super::settings::identity(config),
         Arc::clone(clock),
         Arc::clone(&checks),
     );
-    Ok((Arc::new(access), checks))
+    (Arc::new(access), checks)
 }
 
 /// Loads users and policies into `access`. A node that has just joined first catches up, because it

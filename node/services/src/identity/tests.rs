@@ -105,7 +105,7 @@ impl Fixture {
         let access = AccessControl::new(
             settings(admission),
             Arc::clone(&clock) as Arc<dyn Clock>,
-            Arc::new(PasswordChecker::new().unwrap()),
+            Arc::new(PasswordChecker::default()),
         );
         let trusted = load_certificates(&folder.path().join("ca.pem")).unwrap();
         access.authorities().replace(&trusted, &[]).unwrap();

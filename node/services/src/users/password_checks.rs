@@ -38,15 +38,17 @@ pub struct PasswordChecker {
     started: Instant,
 }
 
-impl PasswordChecker {
-    pub fn new() -> Result<Self, argon2::password_hash::Error> {
-        Ok(Self {
-            hashes: HashPool::new()?,
+impl Default for PasswordChecker {
+    fn default() -> Self {
+        Self {
+            hashes: HashPool::new(),
             delays: Mutex::default(),
             started: Instant::now(),
-        })
+        }
     }
+}
 
+impl PasswordChecker {
     /// Verifies a password. `hash` is `None` for an unknown account. The response to a wrong
     /// password is delayed more after each failure.
     pub async fn check(
@@ -95,7 +97,7 @@ mod tests {
 
     #[tokio::test]
     async fn failed_attempts_are_throttled_per_address() {
-        let (checks, right) = (PasswordChecker::new().unwrap(), hash(b"secret").unwrap());
+        let (checks, right) = (PasswordChecker::default(), hash(b"secret").unwrap());
         let guesser = IpAddr::from([10, 0, 0, 1]);
         let check = async |password: &[u8], from| {
             let shown = password.to_vec();

@@ -1,8 +1,7 @@
 //! Argon2id password hashing on blocking threads, with bounded concurrency.
 
-use std::sync::Arc;
+use std::{hint::black_box, sync::Arc};
 
-use argon2::password_hash;
 use tokio::sync::Semaphore;
 use umbel_pki::password::{hash, verify};
 
@@ -20,31 +19,33 @@ pub struct Busy;
 pub(crate) struct HashPool {
     turns: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
-    /// Dummy hash, verified for unknown users so that the check takes as long as for known users.
-    decoy: Arc<str>,
 }
 
 impl HashPool {
-    pub(crate) fn new() -> Result<Self, password_hash::Error> {
-        Ok(Self {
+    pub(crate) fn new() -> Self {
+        Self {
             turns: Arc::new(Semaphore::new(HASH_CONCURRENCY)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-            decoy: Arc::from(hash(b"nobody has this password")?),
-        })
+        }
     }
 
     /// Verifies a password. Without a hash it returns `false` after the same time. `is_late` runs
     /// just before hashing and can abort it.
     pub(crate) async fn verify<E: From<Busy>>(
         &self,
-        hash: Option<&str>,
+        known: Option<&str>,
         password: Vec<u8>,
         is_late: impl FnOnce() -> Result<(), E>,
     ) -> Result<bool, E> {
-        let known = Arc::from(hash.unwrap_or(&self.decoy));
-        let is_known = hash.is_some();
-        let right = self.run_with_permit(is_late, move || verify(&known, &password));
-        Ok(right.await? && is_known)
+        let known = known.map(str::to_owned);
+        let check = move || {
+            let Some(known) = known else {
+                drop(black_box(hash(&password)));
+                return false;
+            };
+            verify(&known, &password)
+        };
+        self.run_with_permit(is_late, check).await
     }
 
     /// The hash of a new password, in PHC form.

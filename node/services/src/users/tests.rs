@@ -129,10 +129,7 @@ impl Fixture {
             revision: watch::Sender::new(0),
             clock: Arc::clone(&clock),
         });
-        let (checks, key) = (
-            PasswordChecker::new().unwrap(),
-            new_secret(Purpose::Machine),
-        );
+        let (checks, key) = (PasswordChecker::default(), new_secret(Purpose::Machine));
         let people = UserService::start(
             Arc::clone(&shelf) as Arc<dyn CatalogAccess>,
             Arc::new(checks),

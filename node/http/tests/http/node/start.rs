@@ -185,7 +185,7 @@ fn identity(
         device_policy: Some(policy),
         ..IdentitySettings::default()
     };
-    let passwords = Arc::new(PasswordChecker::new().expect("a password hasher"));
+    let passwords = Arc::new(PasswordChecker::default());
     let access = AccessControl::new(settings, Arc::clone(clock), Arc::clone(&passwords));
     let trusted = load_certificates(&folder.join("ca.pem")).expect("the CA");
     access
