@@ -16,6 +16,9 @@ const COLLECT: &str = "UMBEL_COLLECT_MS";
 const COLLECT_MAX: u64 = 200;
 /// Gossip and Raft need responses within 150 ms.
 const PROMPT_COLLECT_MAX: u64 = 50;
+/// Tokio gives blocking calls to its idle threads in turn. With its default of ten seconds, periodic
+/// work would keep dozens of threads alive after a burst, each with its own allocator cache.
+const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_millis(500);
 
 #[expect(
     clippy::disallowed_methods,
@@ -38,6 +41,7 @@ pub(crate) fn low_latency_builder() -> Builder {
 fn batching_builder(max_ms: u64) -> Builder {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(count()).enable_all();
+    builder.thread_keep_alive(BLOCKING_THREAD_IDLE_MAX);
     if let Some(pause) = number(COLLECT).filter(|pause| *pause > 0) {
         let pause = Duration::from_millis(pause.min(max_ms));
         builder.on_thread_park(move || rest(pause));
@@ -58,4 +62,29 @@ pub(crate) fn count() -> usize {
 )]
 fn number(name: &str) -> Option<u64> {
     env::var(name).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Barrier, mpsc};
+
+    use super::*;
+
+    #[test]
+    fn periodic_blocking_calls_do_not_keep_the_threads_of_a_burst_alive() {
+        const BURST: usize = 20;
+        let (stop, stopped) = mpsc::sync_channel(BURST);
+        let mut builder = builder();
+        builder.on_thread_stop(move || stop.try_send(()).unwrap_or_default());
+        let (runtime, barrier) = (builder.build().unwrap(), Arc::new(Barrier::new(BURST)));
+        for barrier in std::iter::repeat_n(barrier, BURST) {
+            runtime.spawn_blocking(move || barrier.wait());
+        }
+        let stops = (0..300).filter(|_| {
+            runtime.spawn_blocking(|| ());
+            rest(Duration::from_millis(100));
+            stopped.try_recv().is_ok()
+        });
+        assert_eq!(stops.take(BURST / 2).count(), BURST / 2);
+    }
 }

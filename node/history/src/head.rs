@@ -40,13 +40,17 @@ impl Buffer {
             // set and the batch.
             let is_first = Arc::strong_count(layout) <= 2;
             grown += size_of::<Arc<str>>() + if is_first { layout.len() } else { 0 };
+            // Most devices have one layout, and `push` would reserve four.
+            self.layouts.reserve_exact(usize::from(number == 0));
             self.layouts.push(Arc::clone(layout));
         }
         let capacity = self.records.capacity();
         let needed = record.body.len() + 16;
         if capacity - self.records.len() < needed {
-            // Doubling would leave a quarter of all memory unused.
-            self.records.reserve_exact((needed * 3).max(capacity / 3));
+            // Doubling would leave a quarter of all memory unused. The first record often stays
+            // alone, such as the connect of an idle device.
+            let ahead = if capacity == 0 { needed } else { needed * 3 };
+            self.records.reserve_exact(ahead.max(capacity / 3));
         }
         let record = Record {
             layout: number,
