@@ -91,10 +91,8 @@ impl<'a> Run<'a> {
             if started.is_empty() {
                 continue;
             }
-            let original = active
-                .rule
-                .error_action
-                .as_ref()
+            let error_action = active.rule.error_action.as_ref();
+            let original = error_action
                 .and_then(|_| self.engine.this.upgrade())
                 .map(|engine| (engine, message.clone(), self.is_reaction));
             let (active, at) = (Arc::clone(active), message.received_at);
