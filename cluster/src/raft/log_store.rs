@@ -47,6 +47,8 @@ pub(crate) struct LogStore {
     last: Option<Id>,
     /// Known to be committed when the log was opened.
     committed: Option<Id>,
+    /// First index of the last read for a follower. Each follower has its own clone of the store.
+    last_sent_from: Option<u64>,
 }
 
 impl LogStore {
@@ -72,6 +74,7 @@ impl LogStore {
             purged,
             last: purged,
             committed: None,
+            last_sent_from: None,
         };
         let mut range = store.log.range(group);
         if let (Some(id), Some(mark)) = (purged, mark)
@@ -248,6 +251,10 @@ impl RaftLogReader<Types> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, StorageError> {
+        // openraft retries an unreachable follower several times a second, and reads the entries
+        // each time. One entry suffices to find out whether the follower is back.
+        let is_retry = self.last_sent_from.replace(start) == Some(start);
+        let end = if is_retry { end.min(start + 1) } else { end };
         let recent = self.common.recent.lock().get(start, end);
         if let Some(found) = recent {
             return Ok(found);
@@ -408,14 +415,26 @@ mod tests {
         }
     }
 
+    fn stored(index: u64) -> (u64, Bytes) {
+        let bytes = types::encode_entry(&entry(index)).expect("encodes");
+        (index, Bytes::from(bytes))
+    }
+
+    #[tokio::test]
+    async fn retries_for_a_follower_read_one_entry_until_it_makes_progress() {
+        let (group, log) = (GroupId(3), Arc::new(MemoryLog::new()));
+        log.append(group, (0..100).map(stored).collect(), Box::new(|_done| {}));
+        let mut store = LogStore::open(group, 1, log, Arc::new(|why| panic!("{why}"))).unwrap();
+        for (start, count) in [(10, 90), (10, 1), (10, 1), (11, 89)] {
+            let entries = store.limited_get_log_entries(start, 100).await.unwrap();
+            assert_eq!(entries.len(), count);
+        }
+    }
+
     #[test]
     fn purged_entries_that_came_back_are_no_damage() {
         let group = GroupId(3);
         let log = Arc::new(MemoryLog::new());
-        let stored = |index| {
-            let bytes = types::encode_entry(&entry(index)).expect("encodes");
-            (index, Bytes::from(bytes))
-        };
         log.append(group, (1..4).map(stored).collect(), Box::new(|_done| {}));
         let purged = entry(9).log_id;
         let mark = types::encode_id(&purged).expect("encodes");
