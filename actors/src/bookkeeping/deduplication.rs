@@ -34,6 +34,10 @@ pub(crate) const WINDOW: Duration = Duration::from_secs(10);
 const REMEMBERED_MAX: usize = 16_384;
 /// Rows removed by one log entry.
 const PRUNED_MAX: usize = 2_048;
+/// Expired rows wait this long for others, unless there are [`PRUNED_MIN`]. Otherwise, at low rates,
+/// each command would cost a second log entry.
+const PRUNE_DELAY: Duration = Duration::from_secs(5);
+const PRUNED_MIN: usize = 256;
 /// Rows read at once.
 const PAGE: usize = 1_000;
 /// Format of a row.
@@ -94,11 +98,13 @@ impl DedupIndex {
         self.0.lock().told.len()
     }
 
-    /// Removes and returns the expired IDs.
+    /// Removes and returns the expired IDs, once they are worth a log entry.
     fn take_expired(&self, now: Tick) -> Vec<RequestId> {
         let mut known = self.0.lock();
         let mut expired = Vec::new();
-        while expired.len() < PRUNED_MAX {
+        let is_older = |nth, age| known.order.get(nth).is_some_and(|(at, _)| now - *at >= age);
+        let is_due = is_older(0, WINDOW + PRUNE_DELAY) || is_older(PRUNED_MIN - 1, WINDOW);
+        while is_due && expired.len() < PRUNED_MAX {
             match known.order.front() {
                 Some((at, id)) if now - *at >= WINDOW => {
                     expired.push(*id);
@@ -257,4 +263,35 @@ fn id_of(key: &[u8]) -> Option<RequestId> {
         boot: u64::from_be_bytes(*boot),
         number: u64::from_be_bytes(*number),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_rows_share_log_entries_and_do_not_pile_up() {
+        // One minute, with four maintenance ticks per second.
+        for (per_tick, entries_max, rows_max) in [(1, 10, 61), (300, 200, 12_300)] {
+            let (index, mut entries) = (DedupIndex::default(), 0);
+            for tick in 0..240 {
+                let now = Tick::from_millis(tick * 250);
+                for number in 0..per_tick {
+                    index.insert(
+                        RequestId {
+                            gateway: NodeId(1),
+                            boot: tick,
+                            number,
+                        },
+                        now,
+                    );
+                }
+                let expired = index.take_expired(now);
+                assert!(expired.iter().all(|id| id.boot + 40 <= tick));
+                assert!(index.len() <= rows_max);
+                entries += usize::from(!expired.is_empty());
+            }
+            assert!(entries <= entries_max, "{entries}");
+        }
+    }
 }

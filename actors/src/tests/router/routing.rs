@@ -184,7 +184,7 @@ async fn expired_deduplication_rows_are_deleted() {
     }
     assert_eq!(net.ledger_rows(), 10);
     net.clock
-        .advance(crate::bookkeeping::deduplication::WINDOW + Duration::from_secs(1));
+        .advance(crate::bookkeeping::deduplication::WINDOW * 2);
     eventually("rows are removed", || net.ledger_rows() == 0).await;
     assert_eq!(get(&net, 1, "d").await, 10);
 }
