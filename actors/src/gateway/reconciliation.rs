@@ -330,11 +330,12 @@ impl Reconciler {
     fn report_disconnects(&mut self) {
         for index in 0..self.inner.fleet.shards.len() {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
-            let ends = self.inner.gateway.pending_disconnects(shard, CHUNK_SIZE);
-            if ends.is_empty() || self.errands.len() >= TASKS_MAX {
+            if self.errands.len() >= TASKS_MAX || self.telling.contains(&shard) {
                 continue;
             }
-            if self.telling.insert(shard) {
+            let ends = self.inner.gateway.pending_disconnects(shard, CHUNK_SIZE);
+            if !ends.is_empty() {
+                self.telling.insert(shard);
                 let inner = Arc::clone(&self.inner);
                 self.errands.spawn(async move {
                     let is_recorded = send_disconnects(&inner, shard, ends).await;
