@@ -32,6 +32,11 @@ use crate::metrics::{MOVING, NODES, ORDERS};
 
 /// Interval between rounds. It delays joins and drains, but not failovers.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(400);
+/// Interval while each round leads to new steps.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// Each round asks every node, so a large cluster with nothing to do waits this long per node.
+const IDLE_INTERVAL_PER_NODE: Duration = Duration::from_millis(40);
+const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// Timeout for a node's report, which is served from memory.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of an order. A membership change waits for a replica to catch up. Unfinished orders are
@@ -86,6 +91,7 @@ pub(super) async fn drive(inner: Arc<Inner>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut memory = StabilityTracker::default();
     let mut orders = Orders::default();
+    let mut previous = Vec::new();
     loop {
         ticks.tick().await;
         orders.reap();
@@ -108,12 +114,25 @@ pub(super) async fn drive(inner: Arc<Inner>) {
         let steps = next_steps(&map, &targets, &observed, &limits);
         let up = observed.nodes.values().filter(|seen| seen.up).count();
         record(moving(&map, &observed), up, observed.nodes.len() - up);
+        ticks.reset_after(next_interval(&previous, &steps, up));
+        previous.clone_from(&steps);
         for step in steps {
             execute_step(&inner, &map, term, &mut orders, step).await;
         }
         if map.has_retired_key((inner.config.clock)()) {
             decide(&inner, Command::ForgetGossipKeys).await;
         }
+    }
+}
+
+fn next_interval(previous: &[Step], steps: &[Step], nodes: usize) -> Duration {
+    if steps != previous {
+        PROGRESS_INTERVAL
+    } else if steps.is_empty() {
+        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
+        (IDLE_INTERVAL_PER_NODE * nodes).clamp(RECONCILE_INTERVAL, IDLE_INTERVAL_MAX)
+    } else {
+        RECONCILE_INTERVAL
     }
 }
 
@@ -437,6 +456,15 @@ mod tests {
             joint: false,
             caught_up: BTreeSet::new(),
         }
+    }
+
+    #[test]
+    fn rounds_are_frequent_during_progress_and_rare_in_a_large_idle_cluster() {
+        let steps = [Step::Drained { node: NodeId(1) }];
+        assert_eq!(next_interval(&[], &steps, 60), PROGRESS_INTERVAL);
+        assert_eq!(next_interval(&steps, &steps, 60), RECONCILE_INTERVAL);
+        assert_eq!(next_interval(&[], &[], 9), RECONCILE_INTERVAL);
+        assert_eq!(next_interval(&[], &[], 60), IDLE_INTERVAL_MAX);
     }
 
     #[test]
