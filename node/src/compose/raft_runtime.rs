@@ -20,10 +20,11 @@ const THREADS_MAX: usize = 4;
 pub(super) struct RaftRuntime(Option<Runtime>);
 
 impl RaftRuntime {
-    /// Starts one thread per CPU, up to `THREADS_MAX`.
+    /// Starts one thread per two CPUs, up to `THREADS_MAX`. Raft does a third of the work of a write,
+    /// and spare threads only split its batches.
     pub(super) fn start() -> io::Result<Self> {
         let runtime = threads::low_latency_builder()
-            .worker_threads(threads::count().min(THREADS_MAX))
+            .worker_threads(threads::count().div_ceil(2).min(THREADS_MAX))
             .thread_name("umbel-cluster")
             .build()?;
         Ok(Self(Some(runtime)))
