@@ -176,12 +176,11 @@ impl Basics {
                     }
                     client.publish_acknowledged(&topic, &payload).await?;
                 }
-                anyhow::Ok(())
+                anyhow::Ok(client)
             });
         }
-        while let Some(done) = tasks.join_next().await {
-            done??;
-        }
+        // The clients stay connected, so that their disconnects do not count as publishes.
+        let _clients: Vec<_> = tasks.join_all().await.into_iter().collect::<Result<_>>()?;
         Ok((before, broker.usage()?, began.elapsed()))
     }
 }

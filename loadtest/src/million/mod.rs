@@ -54,7 +54,7 @@ pub(crate) struct MillionArgs {
     #[arg(long, default_value = "30s")]
     grace: Span,
     /// Target number of connections opened per second.
-    #[arg(long, default_value_t = 3000.0)]
+    #[arg(long, default_value_t = 6000.0)]
     connect_rate: f64,
     /// Number of shards. All owners share this machine, so more shards mean fewer connects per log entry.
     #[arg(long, default_value_t = 12)]

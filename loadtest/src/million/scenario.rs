@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use futures_util::future::try_join_all;
 use tokio::time::sleep;
 use umbel_testbed::http;
 
@@ -176,18 +177,19 @@ impl Scenario {
     /// It spawns no task, because only this thread is in the network namespace of the nodes.
     async fn read_devices(&self, since: Instant) -> Result<()> {
         let api = self.nodes.api(0)?;
-        for nth in (0..self.devices).rev().take(PROBES) {
+        let read = async |nth: u64| {
             let path = format!("/api/v1/devices/{PREFIX}{nth:07}");
             loop {
                 let failure = match http::get(api, &path).await {
-                    Ok(response) if response.status == 200 => break,
+                    Ok(response) if response.status == 200 => return Ok(()),
                     Ok(response) => response.text(),
                     Err(error) => error.to_string(),
                 };
                 ensure!(since.elapsed() < PHASE_TIMEOUT, "GET {path}: {failure}");
                 sleep(Duration::from_millis(100)).await;
             }
-        }
+        };
+        try_join_all((0..self.devices).rev().take(PROBES).map(read)).await?;
         Ok(())
     }
 
