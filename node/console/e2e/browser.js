@@ -1,7 +1,9 @@
 import { existsSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 
-const installed = (process.env.PATH ?? '').split(delimiter).map((folder) => join(folder, 'chromium'));
+const folders = (process.env.PATH ?? '').split(delimiter);
+// The headless shell builds no browser window for each test, so it needs much less CPU time.
+const installed = ['chromium-headless-shell', 'chromium'].flatMap((name) => folders.map((at) => join(at, name)));
 
 /** The system's Chromium: Playwright downloads none. Tests run as root, where Chromium has no sandbox. */
 export const BROWSER = {
