@@ -126,6 +126,7 @@ impl Scenario {
             })
             .await?;
         seen.offline = presence.offline()?.silent - before.silent;
+        self.wait_for_recovery(&mut director).await?;
 
         director.phase(CHANGE).await?;
         director.cue(Cue::Change).await?;
