@@ -58,9 +58,9 @@ fn is_shed(fleet: &LocalFleet, from: NodeId, request: &FleetRequest) -> bool {
 
 /// Returns the client of a request that needs no other client's state.
 fn single_client(request: &FleetRequest) -> Option<ClientId> {
-    use FleetRequest::{Client, Connect, Heartbeats, Shadow};
+    use FleetRequest::{Client, Connect, Heartbeats, Shadow, Streams};
     match (request, request.target()) {
-        (Connect(_) | Shadow(_) | Client(_) | Heartbeats(_), Target::Key(key)) => {
+        (Connect(_) | Shadow(_) | Client(_) | Heartbeats(_) | Streams(_), Target::Key(key)) => {
             ClientId::parse(&key).ok()
         },
         _ => None,

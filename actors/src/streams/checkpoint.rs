@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::{task::yield_now, time::timeout};
-use umbel_core::ids::DeviceId;
+use umbel_core::{ids::DeviceId, streams::Latest};
 use umbel_storage::{
     codec,
     table::{Table, Write},
@@ -226,6 +226,17 @@ async fn load(shard: &Shard) -> Result<(), Refused> {
         }
         yield_now().await;
     }
+}
+
+/// Reads the saved values of one device, for a request that arrives before [`load`] has finished.
+pub(super) fn read(shard: &Shard, device: &DeviceId) -> Result<Vec<(String, Latest)>, Refused> {
+    let rows = shard.rows();
+    let Some(row) = rows.get(Table::Latest, device.as_str().as_bytes())? else {
+        return Ok(Vec::new());
+    };
+    let mut saved = codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why))?;
+    let is_valid = validate(shard, device, &mut saved)?;
+    Ok(if is_valid { saved.metrics } else { Vec::new() })
 }
 
 /// Merges the values of an earlier owner. The next rounds save them.

@@ -10,6 +10,7 @@ use umbel_core::{
 };
 
 use super::{
+    checkpoint,
     latest::Full,
     receipt::Receipt,
     registry::DropReason,
@@ -59,13 +60,24 @@ impl LocalFleet {
 
     /// The latest values of a device, by metric.
     pub(crate) fn latest(&self, device: &DeviceId) -> Result<BTreeMap<String, Latest>, Refused> {
-        let shard = self.shard_of_key(device.as_str());
-        shard.term()?;
+        let client = ClientId::from(device.clone());
+        let shard = self.shard(&client);
+        let term = shard.term_for(&client)?;
         let table = shard.latest.read();
         let all = table.get(device).into_iter().flat_map(LatestValues::iter);
-        Ok(all
+        let mut all: BTreeMap<_, _> = all
             .map(|(name, latest)| (name.to_owned(), latest))
-            .collect())
+            .collect();
+        if !table.is_loaded {
+            drop(table);
+            for (name, saved) in checkpoint::read(shard, device)? {
+                if all.get(&name).is_none_or(|known| known.at < saved.at) {
+                    all.insert(name, saved);
+                }
+            }
+            shard.ensure_term_for(&client, term)?;
+        }
+        Ok(all)
     }
 
     /// Ingests batches idempotently, with one history write for all of them. Unless `is_awaited`,

@@ -1,8 +1,8 @@
 //! Optimizations of owners and gateways for shards with 100,000 clients.
 
-use umbel_core::{device::Presence, ids::NodeId, shadow::Verb};
+use umbel_core::{device::Presence, ids::NodeId, shadow::Verb, streams::Latest};
 use umbel_storage::{
-    Ledger as _,
+    Ledger as _, codec,
     table::{Table, Write},
 };
 
@@ -10,7 +10,9 @@ use super::net::{TestCluster, shard};
 use crate::{
     bookkeeping::incarnations::Incarnation,
     gateway::rpc::Resync,
+    ports::Clock as _,
     rpc::{FleetRequest, FleetResponse},
+    streams::rpc::SavedValues,
     tests::{client, connect_request, device, request},
     upkeep::gateway_sweep::are_all_confirmed,
 };
@@ -149,6 +151,14 @@ async fn a_new_owner_serves_a_device_before_it_has_loaded_the_shard() {
         .map(|n| format!("d{n}"))
         .filter(|name| shard(name) == id);
     let writes = others.map(|name| Write::put(Table::Device, name, row.clone()));
+    let at = net.clock.shared();
+    let saved = SavedValues {
+        metrics: vec![("n".to_owned(), Latest { value: 5.0, at })],
+        saved_at: at,
+        unregistered_at: None,
+    };
+    let saved_row = codec::encode(1, &saved).unwrap();
+    let writes = writes.chain([Write::put(Table::Latest, "z", saved_row)]);
     net.ledger
         .propose(id, net.ledger.term(id).unwrap(), writes.collect())
         .await
@@ -178,6 +188,10 @@ async fn a_new_owner_serves_a_device_before_it_has_loaded_the_shard() {
         matches!(response, FleetResponse::NotOwner(_)),
         "a list that waited would lack the next connect"
     );
+    for node in [2, 1] {
+        let latest = net.router(node).latest(&device("z")).await.unwrap();
+        assert_eq!(Vec::from_iter(latest), saved.metrics);
+    }
     let second = net.connect(2, "z", connect_request(None)).await.unwrap();
     assert!(second > first);
     let update = request(Verb::Update, r#"{"state":{"reported":{"a":1}}}"#);
