@@ -24,6 +24,8 @@ const OWN_BYTES: u64 = 512;
 const TLS_BYTES: u64 = 12_000;
 /// Minimum memory per connection of a server on this machine.
 const SERVER_BYTES: u64 = 700;
+/// Memory of a plain connection with both ends on this machine.
+const LOCAL_BYTES: u64 = KERNEL_BOTH_ENDS + OWN_BYTES + SERVER_BYTES;
 /// Percentage of the available memory that a fleet may use, to avoid the OOM killer.
 pub(crate) const MEMORY_PERCENT: u64 = 90;
 
@@ -74,8 +76,13 @@ pub(crate) fn check(all: usize, most: usize) -> Result<()> {
         most as u64 + OTHER_FILES <= files,
         "open files: a process may open {files}, {most} connections need one each; raise `ulimit -Hn`"
     );
-    let each = 2 * KERNEL_BYTES + OWN_BYTES + SERVER_BYTES;
-    check_memory(all as u64, each, available_memory()?).map(drop)
+    check_memory(all as u64, LOCAL_BYTES, available_memory()?).map(drop)
+}
+
+/// Checks that TLS connections with both ends on this machine fit in memory.
+pub(crate) fn check_local_tls(connections: u64) -> Result<()> {
+    let each = LOCAL_BYTES + 2 * TLS_BYTES;
+    check_memory(connections, each, available_memory()?).map(drop)
 }
 
 /// Raises the open-file limit of this process and its children, and returns it.

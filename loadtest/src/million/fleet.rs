@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, path::PathBuf, process::ExitCode, time::Duration};
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::{Args, value_parser};
 
 use super::{
@@ -29,8 +29,6 @@ use crate::{
 const CONNECT_RATE: f64 = 3000.0;
 /// The default of the AWS SDKs.
 const KEEP_ALIVE: Span = Span::seconds(1200);
-/// Memory of a device in the nodes, the kernel and this program.
-const DEVICE_BYTES: u64 = 28_000;
 const ACKNOWLEDGE_P99_MAX_MS: f64 = 2000.0;
 
 /// `umbel-loadtest fleet`
@@ -65,17 +63,7 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
     let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
     let plan = Plan::new(f64::from(args.devices) / MILLION, limits::raise_files()?)?;
     let shape = args.shape()?;
-    let (needed, free) = (
-        u64::from(args.devices) * DEVICE_BYTES,
-        limits::available_memory()?,
-    );
-    ensure!(
-        needed <= free,
-        "memory: {} devices take {} MiB, and {} MiB are available",
-        args.devices,
-        needed >> 20,
-        free >> 20
-    );
+    limits::check_local_tls(args.devices.into())?;
     let _settings = SysctlGuard::raise(args.devices.into())?;
     let _namespace = Namespace::enter_for(args.devices.into());
     let folder = WorkDir::at(args.folder.as_deref())?;
