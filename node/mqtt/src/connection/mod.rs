@@ -7,6 +7,7 @@
 mod closing;
 mod opening;
 mod scratch;
+mod stream;
 mod timer;
 mod turn;
 
@@ -20,14 +21,12 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    sync::OwnedSemaphorePermit,
-};
+use tokio::sync::OwnedSemaphorePermit;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::time::Tick;
 
 pub(crate) use self::opening::open;
+pub use self::stream::Stream;
 use self::timer::Timer;
 use crate::{
     codec::Decoder,
@@ -37,11 +36,6 @@ use crate::{
     outgoing::Outgoing,
     peer::{Peer, Transport},
 };
-
-/// A bidirectional byte stream.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Stream for S {}
 
 /// The future that runs a connection from accept to close.
 pub(crate) struct ConnectionTask<S, G: Admission> {

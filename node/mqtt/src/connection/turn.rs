@@ -5,6 +5,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use rustix::event::PollFlags;
 use tokio::{io::ReadBuf, task::yield_now};
 use umbel_core::time::Tick;
 
@@ -101,7 +102,19 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             // The server is applying backpressure, so the client does not count as silent.
             self.heard = now;
         }
-        self.timer.poll(cx, now, self.heard, self.stalled)
+        // After a pause or an overload, tokio fires all due timers but fetches only some socket
+        // events. The client is not at fault if its socket is waiting for the server.
+        match ready!(self.timer.poll(cx, now, self.heard, self.stalled)) {
+            Expired::KeepAlive if self.stream.is_socket_ready(PollFlags::IN) => self.heard = now,
+            Expired::WriteStall if self.stream.is_socket_ready(PollFlags::OUT) => {
+                self.stalled = Some(now);
+            },
+            expired @ (Expired::KeepAlive | Expired::WriteStall | Expired::Credentials) => {
+                return Poll::Ready(expired);
+            },
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Returns `Ready(Ok)` to yield while there may be more work.

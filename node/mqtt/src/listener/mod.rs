@@ -12,12 +12,7 @@ mod tests;
 use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use thiserror::Error;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpSocket,
-    task::JoinHandle,
-    time::timeout,
-};
+use tokio::{net::TcpSocket, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::accept::AcceptLoop;
@@ -26,6 +21,7 @@ pub(crate) use self::{
     half_open::{HalfOpen, HalfOpenSlot},
     registry::{Registry, SlotIndex},
 };
+pub use crate::connection::Stream;
 use crate::{
     admission::BrokerAdmission,
     connection::{ConnectionTask, open},
@@ -142,10 +138,11 @@ pub fn start(
 }
 
 /// Serves a client whose stream needs no handshake, as in the simulation.
-pub async fn serve_stream<S>(stream: S, peer: Peer, edge: Arc<ServerContext<BrokerAdmission>>)
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+pub async fn serve_stream(
+    stream: impl Stream,
+    peer: Peer,
+    edge: Arc<ServerContext<BrokerAdmission>>,
+) {
     let permit = Arc::clone(&edge.connections).try_acquire_owned();
     let admitted = edge.half_open.admit(Some(peer.address.ip()), edge.now());
     if let (Ok(permit), Some(admitted)) = (permit, admitted) {

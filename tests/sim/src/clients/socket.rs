@@ -9,7 +9,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 use umbel_mqtt::{
-    listener::serve_stream,
+    listener::{Stream, serve_stream},
     peer::{ListenerId, Peer, Transport},
 };
 
@@ -43,6 +43,8 @@ struct ServerSocket {
     stream: DuplexStream,
     process: Arc<Process>,
 }
+
+impl Stream for ServerSocket {}
 
 impl AsyncRead for ServerSocket {
     fn poll_read(

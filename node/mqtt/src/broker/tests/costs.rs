@@ -11,7 +11,9 @@ use std::{
 };
 
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, WriteHalf},
+    io::{
+        AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, Join, ReadHalf, WriteHalf,
+    },
     runtime::Builder,
 };
 use umbel_actors::ports::Outbox;
@@ -22,11 +24,13 @@ use umbel_core::{
 
 use super::wire::Node;
 use crate::{
-    listener::serve_stream,
+    listener::{Stream, serve_stream},
     peer::{ListenerId, Peer, Transport},
 };
 
 struct CountedWrites(WriteHalf<DuplexStream>, Arc<AtomicU64>);
+
+impl Stream for Join<ReadHalf<DuplexStream>, CountedWrites> {}
 
 impl AsyncWrite for CountedWrites {
     fn poll_write(

@@ -55,6 +55,8 @@ struct Counted {
     writes: Arc<AtomicUsize>,
 }
 
+impl super::Stream for Counted {}
+
 impl AsyncRead for Counted {
     fn poll_read(
         mut self: Pin<&mut Self>,

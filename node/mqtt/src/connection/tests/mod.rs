@@ -17,6 +17,8 @@ use crate::{
     testing::TestAdmission,
 };
 
+impl Stream for DuplexStream {}
+
 fn peer() -> Peer {
     Peer {
         address: SocketAddr::from(([127, 0, 0, 1], 1)),

@@ -154,6 +154,8 @@ struct Watched {
     in_order: Arc<AtomicUsize>,
 }
 
+impl super::Stream for Watched {}
+
 impl AsyncRead for Watched {
     fn poll_read(
         mut self: Pin<&mut Self>,

@@ -1,6 +1,7 @@
 //! Listeners over loopback sockets, with real bytes.
 
 mod files;
+mod pause;
 mod tcp;
 mod tls;
 mod web;

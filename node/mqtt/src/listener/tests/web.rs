@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// Asks for an upgrade with these headers.
-async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
+pub(super) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     path: &str,
     headers: &[(&'static str, &'static str)],
@@ -53,10 +53,10 @@ async fn stream(running: &Running) -> TcpStream {
         .expect("it listens")
 }
 
-const MQTT: (&str, &str) = ("sec-websocket-protocol", "mqtt");
+pub(super) const MQTT: (&str, &str) = ("sec-websocket-protocol", "mqtt");
 
 /// Reads binary messages until these bytes have come.
-async fn expect<S: AsyncRead + AsyncWrite + Unpin>(
+pub(super) async fn expect<S: AsyncRead + AsyncWrite + Unpin>(
     socket: &mut WebSocketStream<S>,
     expected: &[u8],
 ) {

@@ -7,9 +7,11 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
+use rustix::event::PollFlags;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frames::{self, FrameDecoder, WebSocketEnd};
+use crate::connection::Stream;
 
 /// Maximum size of an outgoing message. One poll rarely writes more.
 const MESSAGE_BYTES: usize = 64 * 1024;
@@ -112,6 +114,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketBytes<S> {
         }
         ready!(this.poll_drain(cx))?;
         Pin::new(&mut this.stream).poll_shutdown(cx)
+    }
+}
+
+impl<S: Stream> Stream for WebSocketBytes<S> {
+    fn is_socket_ready(&self, interest: PollFlags) -> bool {
+        self.stream.is_socket_ready(interest)
     }
 }
 
