@@ -13,6 +13,7 @@ import http.client
 import json
 import os
 import resource
+import select
 import signal
 import ssl
 import statistics
@@ -78,10 +79,11 @@ class Cluster:
     def start(self, *arguments: str) -> Node:
         ports = self.folder / f"ports-{time.monotonic_ns()}.json"
         command = [self.umbel, *arguments, "--ports-file", str(ports)]
-        process = self.cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+        log = self.cleanup.enter_context(ports.with_suffix(".log").open("w"))
+        process = self.cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=log))
         self.cleanup.callback(process.terminate)
         while not ports.exists():
-            assert process.poll() is None, f"ended: {command}"
+            assert process.poll() is None, f"{command} exited: {Path(log.name).read_text()}"
             time.sleep(0.05)
         return {**json.loads(ports.read_text()), "pid": process.pid}
 
@@ -94,15 +96,20 @@ class Cluster:
         raise TimeoutError(f"shards lack copies: {state}")
 
     def restart(self, node: Node, how: str) -> None:
-        os.kill(node["pid"], signal.Signals[f"SIG{how}"])
-        while Path(f"/proc/{node['pid']}/exe").exists():
-            time.sleep(0.05)
+        # The node locks its data folder until its last thread has exited. Only then is the pidfd readable.
+        process, exited = os.pidfd_open(node["pid"]), select.poll()
+        self.cleanup.callback(os.close, process)
+        exited.register(process, select.POLLIN)
+        signal.pidfd_send_signal(process, signal.Signals[f"SIG{how}"])
+        assert exited.poll(PATIENCE * 1000), f"node {node['node']} did not exit"
         node.update(self.start("node", "--config", node["config"]))
         self.settled(node)
 
     def issue(self, device: str) -> ssl.SSLContext:
         authority, out = self.folder / "ca", self.folder / "issued"
-        subprocess.run([self.umbel, "ca", "--dir", authority, "issue", device, "--out", out], check=True, capture_output=True)
+        subprocess.run(
+            [self.umbel, "ca", "--dir", authority, "issue", device, "--out", out], check=True, capture_output=True
+        )
         tls = ssl.create_default_context(cafile=authority / "ca.pem")
         tls.load_cert_chain(out / f"{device}.pem", out / f"{device}.key")
         return tls
@@ -123,7 +130,9 @@ async def latency(cluster: Cluster, sessions: int, devices: int, restart: str | 
 
     async def revoke(device: str, connection: Connection) -> float:
         began = time.perf_counter()
-        asking = asyncio.create_task(asyncio.to_thread(ask, api_of(staying[0]), "POST", f"devices/{device}/certificates/revoke"))
+        asking = asyncio.create_task(
+            asyncio.to_thread(ask, api_of(staying[0]), "POST", f"devices/{device}/certificates/revoke")
+        )
         await asyncio.wait_for(ended(connection), PATIENCE)
         took = time.perf_counter() - began
         assert (await asking)["certificates"], device
@@ -186,7 +195,9 @@ def main() -> None:
     with contextlib.ExitStack() as cleanup, asyncio.Runner() as runner:
         runner.get_loop().set_default_executor(ThreadPoolExecutor(2 * AT_ONCE))
         cluster = Cluster(asked.umbel, cleanup)
-        measured = cost(cluster, asked.list) if asked.list else latency(cluster, asked.sessions, asked.devices, asked.restart)
+        measured = (
+            cost(cluster, asked.list) if asked.list else latency(cluster, asked.sessions, asked.devices, asked.restart)
+        )
         print(json.dumps(runner.run(measured)), flush=True)
 
 
