@@ -106,7 +106,7 @@ pub(crate) enum Latency {
     Offline,
     /// Shadow update until it is accepted.
     Update,
-    /// Until the message is handed to the kernel. This is the load generator's own delay.
+    /// Until a message or a PINGREQ is handed to the kernel. This is the load generator's own delay.
     Send,
 }
 

@@ -104,6 +104,13 @@ impl Figures<'_> {
                     .get(&Latency::Ping)
                     .map_or_else(|| "none".to_owned(), times),
             ),
+            Finding::informational(
+                "send delay of the load generator",
+                self.report
+                    .latencies
+                    .get(&Latency::Send)
+                    .map_or_else(|| "none".to_owned(), times),
+            ),
         ]
     }
 

@@ -26,7 +26,6 @@ use crate::{
     shape::{Heartbeat, Reports, Shape, Span, Tls},
 };
 
-const CONNECT_RATE: f64 = 3000.0;
 /// The default of the AWS SDKs.
 const KEEP_ALIVE: Span = Span::seconds(1200);
 const ACKNOWLEDGE_P99_MAX_MS: f64 = 2000.0;
@@ -43,6 +42,9 @@ pub(crate) struct FleetArgs {
     /// Number of shards.
     #[arg(long, default_value_t = 18)]
     shards: u16,
+    /// Target number of connections opened per second.
+    #[arg(long, default_value_t = 3000.0)]
+    connect_rate: f64,
     /// Interval between the reports of a device.
     #[arg(long, default_value = "30s")]
     every: Span,
@@ -91,7 +93,7 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
         },
         prefix: PREFIX.to_owned(),
         pids: nodes.pids(),
-        connect_within: Some(plan.connect_timeout(CONNECT_RATE)),
+        connect_within: Some(plan.connect_timeout(args.connect_rate)),
         directed: Some(directed),
         shape,
     };
@@ -110,7 +112,7 @@ impl FleetArgs {
             about: "Devices connect with mutual TLS, and send reports that history stores."
                 .to_owned(),
             devices: self.devices,
-            connect_rate: CONNECT_RATE,
+            connect_rate: self.connect_rate,
             connecting_max: Some(CONNECTING_MAX),
             duration: Span::from_duration(self.hold.duration() + super::PHASE_TIMEOUT),
             keep_alive: KEEP_ALIVE,

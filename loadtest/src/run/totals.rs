@@ -118,9 +118,10 @@ impl Totals {
         self.workers.iter().map(|worker| worker.own_bytes).sum()
     }
 
-    /// Forgets the latencies of heartbeats while devices were still connecting.
+    /// Forgets the heartbeat latencies and send delays from the time when devices were still connecting.
     pub(super) fn begin(&mut self) {
         self.all.remove(&Latency::Ping);
+        self.all.remove(&Latency::Send);
     }
 
     /// Latencies since the beginning.

@@ -365,11 +365,13 @@ impl Clients {
         let this = self.client_mut(client);
         let read_due = this.read_due;
         if now >= this.ping_due {
-            let was_pinged = this.pinged.replace(this.ping_due).is_some();
+            let due = this.ping_due;
+            let was_pinged = this.pinged.replace(due).is_some();
             if was_pinged && read_due == NEVER {
                 bail!("no PINGRESP within a heartbeat");
             }
-            this.ping_due = this.ping_due.saturating_add(ping_every);
+            this.ping_due = due.saturating_add(ping_every);
+            self.stats.time(Latency::Send, due, now);
             self.out.extend(packet::PINGREQ);
         }
         if now >= read_due {

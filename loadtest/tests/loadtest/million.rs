@@ -99,7 +99,10 @@ fn a_fleet_over_mutual_tls_has_every_acknowledged_report_in_history() {
     let folder = tempfile::tempdir().unwrap();
     let report = folder.path().join("report.json");
     let output = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
-        .args("fleet --devices 100 --shards 3 --every 1s --hold 2s --json".split(' '))
+        .args(
+            "fleet --devices 100 --connect-rate 200 --shards 3 --every 1s --hold 2s --json"
+                .split(' '),
+        )
         .arg(&report)
         .stdin(Stdio::null())
         .output()

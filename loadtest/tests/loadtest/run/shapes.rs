@@ -29,6 +29,8 @@ fn heartbeats_are_packets_or_messages() {
         "{report:#}"
     );
     assert_eq!(messages, 0);
+    let delays = report["latencies"]["send"]["count"].as_u64();
+    assert!(delays >= Some(20), "{report:#}");
     let (report, messages) = heartbeat("qos1");
     assert_eq!(messages, 30, "{report:#}");
     assert_eq!(count(&report, "acknowledged"), 30, "{report:#}");
