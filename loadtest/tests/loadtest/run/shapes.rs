@@ -151,7 +151,7 @@ fn each_device_verifies_broadcasts() {
     let faults = [
         (Fault::None, "received", 39),
         (Fault::Loses, "lost", 3),
-        (Fault::Doubles, "doubled", 3),
+        (Fault::Doubles, "doubled", 1),
         (Fault::Swaps, "reordered", 1),
     ];
     for (fault, name, messages) in faults {

@@ -40,7 +40,8 @@ pub(crate) enum Fault {
     None,
     /// Acknowledges every tenth message without delivering it.
     Loses,
-    /// Delivers every tenth message twice.
+    /// Delivers the second message of each topic twice. A copy of the last message could arrive
+    /// after the run has ended.
     Doubles,
     /// Delivers the second message of each topic after the third.
     Swaps,
@@ -250,9 +251,14 @@ impl Shared {
         let is_wrong = nth.is_multiple_of(10);
         match self.fault {
             Fault::Loses if is_wrong => self.count_fault(),
-            Fault::Doubles if is_wrong => {
-                self.count_fault();
-                self.deliver(&publish);
+            Fault::Doubles => {
+                let mut topics = self.topics.lock().unwrap();
+                let topic = topics.entry(publish.topic.clone()).or_default();
+                topic.messages += 1;
+                if topic.messages == 2 {
+                    self.count_fault();
+                    self.deliver(&publish);
+                }
                 self.deliver(&publish);
             },
             Fault::Cuts if is_wrong => {
