@@ -2,7 +2,7 @@
  * Fixtures for all end-to-end tests. `page` is logged in as `admin` over HTTPS. A test fails if the page throws,
  * violates its content security policy or contacts another host. `api` sets up and checks state without the page.
  */
-import { test as base, expect, type APIRequestContext, type Page } from '@playwright/test';
+import { test as base, expect, type APIRequestContext, type Locator, type Page } from '@playwright/test';
 import axe from 'axe-core';
 import type { Cluster } from './dev.js';
 
@@ -105,10 +105,20 @@ export async function expectAccessible(page: Page): Promise<void> {
   }
 }
 
+/**
+ * Waits until a control can take the focus. Unlike a click, a key press does not wait for a modal dialog in front of
+ * the control to close.
+ */
+export async function waitForKeyboard(control: Locator): Promise<void> {
+  const isBehindDialog = (element: Element) => document.querySelector(':modal') !== null && !element.closest(':modal');
+  await expect.poll(() => control.evaluate(isBehindDialog), 'the control is behind a dialog').toBe(false);
+  await expect(control).toBeEnabled();
+}
+
 /** Presses Tab until the element of this role and name has the focus. */
 export async function tabTo(page: Page, role: Parameters<Page['getByRole']>[0], name: string | RegExp): Promise<void> {
   const wanted = page.getByRole(role, { name, exact: true }).last();
-  await expect(wanted).toBeEnabled();
+  await waitForKeyboard(wanted);
   for (let presses = 0; presses < 80; presses++) {
     if (await wanted.evaluate((element) => element === document.activeElement)) return;
     await page.keyboard.press('Tab');

@@ -4,7 +4,7 @@ import type { AddressInfo } from 'node:net';
 import { text } from 'node:stream/consumers';
 import type { Page } from '@playwright/test';
 import { KINDS } from '../src/lib/kinds';
-import { test as base, expect, expectAccessible } from './fixtures';
+import { test as base, expect, expectAccessible, waitForKeyboard } from './fixtures';
 
 interface Webhook {
   url: string;
@@ -35,7 +35,7 @@ function controls(page: Page) {
   const button = (name: string) => page.getByRole('button', { name, exact: true }).last();
   // By keyboard, because a validation result can move a button in the middle of a click.
   const press = async (name: string) => {
-    await expect(button(name)).toBeEnabled();
+    await waitForKeyboard(button(name));
     await button(name).press('Enter');
   };
   return { dialog, button, press, field: (name: string) => dialog.getByLabel(name, { exact: true }) };
