@@ -42,13 +42,21 @@ pub(super) struct RecoveryTimes {
     pub(super) max: u128,
 }
 
-/// Computes the recovery times by kind of fault.
+/// Computes the recovery times by kind of fault, for the shards of the devices in `loaded`.
+///
+/// The other shards get updates too rarely to show when they recovered.
 pub(super) fn recovery_times(
     events: &Events,
     happened: &[FaultRecord],
+    loaded: &[String],
     shards: u16,
 ) -> BTreeMap<String, RecoveryTimes> {
-    let updates = updates(events, shards);
+    let mut updates = updates(events, shards);
+    updates.retain(|shard, _| {
+        loaded
+            .iter()
+            .any(|device| ShardId::for_key(device, shards).0 == *shard)
+    });
     let mut gaps: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     for fault in happened {
         for shard in &fault.shards {
@@ -143,43 +151,63 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_gap_lasts_from_the_fault_to_the_first_update_that_began_after_it() {
-        let ok = Outcome::Ok {
-            version: 1,
-            marker: None,
-        };
-        let update = |began, ended, outcome| {
-            let action = Action::Update {
-                marker: 1,
-                expected: None,
-            };
-            done(action, began, ended, outcome)
-        };
-        let mut events = Events::default();
-        let operations = vec![
-            update(0, 10, ok.clone()),
-            // Started before the fault, so it does not show recovery.
-            update(90, 130, ok.clone()),
-            update(140, 400, Outcome::Unknown),
-            // Reads continue while updates are rejected.
-            done(Action::Read, 200, 210, ok.clone()),
-            update(300, 310, Outcome::Refused { code: 503 }),
-            update(600, 700, ok.clone()),
-            update(650, 690, ok),
-        ];
-        events.devices.insert("d".to_owned(), operations);
-        let happened = [FaultRecord {
+    fn owner_killed(shards: Vec<u16>) -> FaultRecord {
+        FaultRecord {
             what: String::new(),
             kind: Kind::KillOwner,
             victims: vec![0],
             at: ms(100),
             until: ms(695),
             healed: ms(0),
-            shards: vec![0],
-            changed: 1,
-        }];
-        let all = recovery_times(&events, &happened, 1);
+            changed: shards.len(),
+            shards,
+        }
+    }
+
+    fn update(began: u64, ended: u64, outcome: Outcome) -> Operation {
+        let action = Action::Update {
+            marker: 1,
+            expected: None,
+        };
+        done(action, began, ended, outcome)
+    }
+
+    const OK: Outcome = Outcome::Ok {
+        version: 1,
+        marker: None,
+    };
+
+    #[test]
+    fn a_shard_without_a_worker_has_no_recovery_time() {
+        let shards = ["busy", "idle"].map(|device| ShardId::for_key(device, 256).0);
+        assert_ne!(shards[0], shards[1]);
+        let mut events = Events::default();
+        events.devices.extend([
+            ("busy".to_owned(), vec![update(600, 700, OK)]),
+            ("idle".to_owned(), vec![update(90_000, 90_010, OK)]),
+        ]);
+        let happened = [owner_killed(shards.to_vec())];
+        let all = recovery_times(&events, &happened, &["busy".to_owned()], 256);
+        assert_eq!((all["KillOwner"].shards, all["KillOwner"].max), (1, 600));
+    }
+
+    #[test]
+    fn a_gap_lasts_from_the_fault_to_the_first_update_that_began_after_it() {
+        let mut events = Events::default();
+        let operations = vec![
+            update(0, 10, OK),
+            // Started before the fault, so it does not show recovery.
+            update(90, 130, OK),
+            update(140, 400, Outcome::Unknown),
+            // Reads continue while updates are rejected.
+            done(Action::Read, 200, 210, OK),
+            update(300, 310, Outcome::Refused { code: 503 }),
+            update(600, 700, OK),
+            update(650, 690, OK),
+        ];
+        events.devices.insert("d".to_owned(), operations);
+        let happened = [owner_killed(vec![0])];
+        let all = recovery_times(&events, &happened, &["d".to_owned()], 1);
         let one = &all["KillOwner"];
         assert_eq!((one.shards, one.p50, one.max), (1, 590, 590));
         assert_eq!(

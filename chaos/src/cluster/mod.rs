@@ -308,7 +308,10 @@ fn conclude(
     events: &Events,
     folder: &std::path::Path,
 ) -> Result<ExitCode> {
-    let figures = downtime::recovery_times(events, &found.happened, options.shards);
+    let loaded: Vec<String> = (0..options.workers)
+        .map(|n| device(n, options.devices))
+        .collect();
+    let figures = downtime::recovery_times(events, &found.happened, &loaded, options.shards);
     for (kind, figures) in &figures {
         println!(
             "{kind}: {} shards served again after p50 {} ms, p99 {} ms, max {} ms",
