@@ -31,7 +31,7 @@ use crate::{model::Refused, records::Rows, rpc::RequestId};
 pub(crate) const WINDOW: Duration = Duration::from_secs(10);
 /// Maximum rows per shard. Further remote commands are rejected. 64 shards reach this at 100,000
 /// commands per second.
-const REMEMBERED_MAX: usize = 16_384;
+pub(crate) const REMEMBERED_MAX: usize = 16_384;
 /// Rows removed by one log entry.
 const PRUNED_MAX: usize = 2_048;
 /// Expired rows wait this long for others, unless there are [`PRUNED_MIN`]. Otherwise, at low rates,
@@ -194,6 +194,9 @@ pub(crate) fn find(rows: Rows<'_>, id: &RequestId) -> Result<Option<Outcome>, Re
 }
 
 /// Rebuilds the index on a new owner.
+///
+/// Each row gets a whole [`WINDOW`] again. Its age is unknown without trusting wall clocks, and a
+/// row that expires early would let a retry apply twice.
 pub(crate) async fn recover(
     rows: Rows<'_>,
     applied: &DedupIndex,

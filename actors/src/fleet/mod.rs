@@ -161,12 +161,11 @@ impl LocalFleet {
             Refused::TooManyInFlight => ShadowError::too_many_requests(),
             Refused::TooLarge => ShadowError::too_large(),
             // Status 503 guarantees that the request had no effect. Status 500 does not.
-            Refused::NotOwner | Refused::Stopping | Refused::Unavailable => {
+            Refused::NotOwner | Refused::Stopping | Refused::Unavailable | Refused::Overloaded => {
                 ShadowError::unavailable()
             },
             Refused::Restarting
             | Refused::Unknown
-            | Refused::Overloaded
             | Refused::StorageFull
             | Refused::Quarantined
             | Refused::NotListed

@@ -15,7 +15,10 @@ use super::{
     super::{client, connect_request, count, device, eventually, request, version, will},
     net::{SHARDS, TestCluster, shard},
 };
-use crate::{EditError, Filter, Refused};
+use crate::{
+    EditError, Filter, Refused,
+    bookkeeping::deduplication::{REMEMBERED_MAX, WINDOW},
+};
 
 async fn update(net: &TestCluster, node: u64, id: &str) -> Result<Reply, Refused> {
     let body = r#"{"state":{"desired":{"a":1}},"clientToken":"t"}"#;
@@ -183,8 +186,7 @@ async fn expired_deduplication_rows_are_deleted() {
         update(&net, 1, "d").await.expect("served");
     }
     assert_eq!(net.ledger_rows(), 10);
-    net.clock
-        .advance(crate::bookkeeping::deduplication::WINDOW * 2);
+    net.clock.advance(WINDOW * 2);
     eventually("rows are removed", || net.ledger_rows() == 0).await;
     assert_eq!(get(&net, 1, "d").await, 10);
 }
@@ -201,12 +203,31 @@ async fn a_client_gets_503_only_if_its_update_was_not_applied() {
     });
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unknown));
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Unavailable));
-    let said = net.published.lock().clone();
-    let rejected = said
+    assert_eq!(rejection_codes(&net), [Some(500), Some(503)]);
+}
+
+#[tokio::test]
+async fn a_full_deduplication_table_rejects_updates_with_503_until_rows_expire() {
+    let net = TestCluster::new(2).await;
+    let owner = net.router(2);
+    let fleet = &owner.0.fleet;
+    let applied = &fleet.shard(&client("d")).applied;
+    for _ in 0..REMEMBERED_MAX {
+        applied.insert(owner.0.new_call().id, fleet.common.clock.tick());
+    }
+    assert_eq!(update(&net, 1, "d").await, Err(Refused::Overloaded));
+    assert_eq!(rejection_codes(&net), [Some(503)]);
+    net.clock.advance(WINDOW);
+    eventually("rows expire", || !applied.is_full()).await;
+    assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 1);
+}
+
+fn rejection_codes(net: &TestCluster) -> Vec<Option<u64>> {
+    let published = net.published.lock();
+    let rejected = published
         .iter()
-        .filter(|said| said.1 == "$aws/things/d/shadow/update/rejected");
-    let codes: Vec<_> = rejected.map(|said| said.2["code"].as_u64()).collect();
-    assert_eq!(codes, [Some(500), Some(503)]);
+        .filter(|message| message.1 == "$aws/things/d/shadow/update/rejected");
+    rejected.map(|message| message.2["code"].as_u64()).collect()
 }
 
 /// A rejection would disconnect an MQTT 3.1.1 client and mark its device offline.
