@@ -165,8 +165,8 @@ impl Figures<'_> {
         let declared = self.count(SILENCE, Count::DeclaredOffline);
         let late = self.latency(SILENCE, Latency::Offline);
         let counts = &self.report.counts;
-        let falsely = counts.get(&Count::FalselyOffline).copied();
-        let falsely = falsely.unwrap_or_default() + self.seen.falsely_offline;
+        let false_wills = counts.get(&Count::FalselyOffline).copied().unwrap_or(0);
+        let falsely = self.seen.falsely_offline;
         let offline = self.seen.offline;
         vec![
             Finding::with_target(
@@ -197,6 +197,12 @@ impl Figures<'_> {
                     },
                 },
                 falsely == 0,
+            ),
+            Finding::with_target(
+                "early or unexpected wills",
+                "0",
+                false_wills.to_string(),
+                false_wills == 0,
             ),
         ]
     }
