@@ -1,9 +1,9 @@
 //! Tests of the mapping from `Refused` to HTTP responses.
 
 use serde_json::json;
-use umbel_actors::Refused;
+use umbel_actors::{Refused, rpc::FleetResponse};
 
-use crate::support::Api;
+use crate::{node::device, support::Api};
 
 /// Each `Refused` variant with its status, problem type, presence of `Retry-After`, and detail.
 const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
@@ -97,4 +97,22 @@ async fn refused_maps_to_http_problems() {
         );
         assert_eq!(!answer.header("retry-after").is_empty(), waits, "{slug}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn device_lists_the_fields_whose_lookup_failed() {
+    let api = Api::new().await;
+    api.node.add_device("door", "{}").await;
+    let complete = api.get("/api/v1/devices/door").await.json();
+    assert_eq!(complete.get("unavailable"), None);
+
+    // The owner returns the record, and rejects the lookups that follow.
+    let record = api.node.services.devices.get(&device("door")).await;
+    let record = FleetResponse::Client(record.unwrap().map(Box::new));
+    api.node.fail_owners(Refused::Overloaded);
+    *api.node.cluster.next_response.lock() = Some(record);
+
+    let partial = api.get("/api/v1/devices/door").await.json();
+    assert_eq!(partial["id"], "door", "{partial}");
+    assert_eq!(partial["unavailable"], json!(["heartbeat", "metrics"]));
 }

@@ -6058,6 +6058,8 @@ export interface components {
             };
             /** @description The device type, such as `camera` or `controller`. */
             type?: string | null;
+            /** @description The fields that are omitted because their lookup failed: `heartbeat`, `metrics` or both. Retry to get them. */
+            unavailable?: string[];
         };
         /** @description The certificates for a device. */
         DeviceCertificateBundle: {

@@ -100,6 +100,9 @@ pub(super) fn device(device: &Value, style: Style) -> String {
             ("principal", cell(session, "principal")),
         ]);
     }
+    if let Some(fields) = device.get("unavailable") {
+        rows.push(("lookup failed", names(fields).colored(Color::Warning)));
+    }
     pairs(rows, style.is_colored) + &streams::latest_values(&device["metrics"], style)
 }
 
@@ -120,4 +123,19 @@ fn presence(device: &Value) -> Cell {
 fn names(value: &Value) -> Cell {
     let names = value.as_array().into_iter().flatten().map(text);
     Cell::new(&names.collect::<Vec<_>>().join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn device_shows_failed_lookups() {
+        let shown = device(&json!({"unavailable": ["metrics"]}), Style::default());
+        let row = shown.lines().find(|row| row.contains("lookup failed"));
+        assert!(row.is_some_and(|row| row.contains("metrics")), "{shown}");
+        assert!(!device(&json!({}), Style::default()).contains("lookup failed"));
+    }
 }

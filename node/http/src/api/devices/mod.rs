@@ -118,12 +118,17 @@ pub(super) async fn get(
         return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
     }
     // Return the record even if these lookups fail.
-    let (words, latest) = tokio::join!(
+    let (heartbeat, latest) = tokio::join!(
         context.services.fleet.last_heartbeat_payload(&id),
         context.services.fleet.latest(&id)
     );
+    let unavailable = [
+        heartbeat.is_err().then_some("heartbeat"),
+        latest.is_err().then_some("metrics"),
+    ];
     let shown = Device {
-        heartbeat: words.unwrap_or_default().and_then(LastHeartbeat::new),
+        unavailable: unavailable.into_iter().flatten().collect(),
+        heartbeat: heartbeat.unwrap_or_default().and_then(LastHeartbeat::new),
         metrics: latest_values(latest.unwrap_or_default()),
         ..with_block(&context, &device)
     };

@@ -51,6 +51,10 @@ pub(crate) struct Device {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(required = false)]
     pub metrics: BTreeMap<String, LatestValue>,
+    /// The fields that are omitted because their lookup failed: `heartbeat`, `metrics` or both. Retry to get them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>, required = false)]
+    pub unavailable: Vec<&'static str>,
     /// The device's most recent error.
     pub last_error: Option<LastError>,
     /// When the device's block ends. Until then, Umbel rejects all certificates that the device had before the block. Omitted if
@@ -117,6 +121,7 @@ impl From<&DeviceView> for Device {
             heartbeat: None,
             blocked_until: None,
             metrics: BTreeMap::new(),
+            unavailable: Vec::new(),
             last_error: record.last_error.as_ref().map(Into::into),
             epoch: record.epoch.0,
             session: record.session.as_ref().map(Into::into),

@@ -31,6 +31,8 @@ pub struct ScriptedCluster {
     pub requests: Mutex<Vec<String>>,
     /// The control plane rejects all requests with this error.
     pub denied: Mutex<Option<OperatorError>>,
+    /// The response to the next request to another node, instead of `owner_error`.
+    pub next_response: Mutex<Option<FleetResponse>>,
     owner_error: Mutex<Refused>,
 }
 
@@ -41,6 +43,7 @@ impl ScriptedCluster {
             map: Mutex::new(Arc::unwrap_or_clone(Standalone::new(ME, 3, NOW).map())),
             requests: Mutex::default(),
             denied: Mutex::default(),
+            next_response: Mutex::default(),
             owner_error: Mutex::new(Refused::Unavailable),
         };
         for shard in 0..SHARDS {
@@ -122,7 +125,8 @@ impl Peers for ScriptedCluster {
         _: &FleetRequest,
         _: Duration,
     ) -> BoxFuture<'static, Result<FleetResponse, PeerError>> {
-        Box::pin(ready(Ok(FleetResponse::Refused(*self.owner_error.lock()))))
+        let error = FleetResponse::Refused(*self.owner_error.lock());
+        Box::pin(ready(Ok(self.next_response.lock().take().unwrap_or(error))))
     }
 
     fn notify(&self, _: NodeId, _: &FleetRequest) -> Result<(), PeerError> {
