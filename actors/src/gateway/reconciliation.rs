@@ -22,7 +22,7 @@ use umbel_storage::nodes::{Boot, Owner, Reachability};
 
 use super::{
     held_connections,
-    resync_client::{self, CHUNK_SIZE, ReconcileOptions, clear_recorded},
+    resync_client::{self, CHUNK_SIZE, clear_recorded},
     rpc::{RecordActivity, RecordDisconnects},
 };
 use crate::{
@@ -129,7 +129,7 @@ enum TaskOutcome {
     Reconciled {
         shard: ShardId,
         with: ReconcileTarget,
-        manner: ReconcileOptions,
+        is_thorough: bool,
         is_complete: bool,
     },
     /// Disconnects were sent. The flag is `true` if any was recorded.
@@ -293,28 +293,26 @@ impl Reconciler {
             return;
         }
         let inner = Arc::clone(&self.inner);
-        let manner = ReconcileOptions {
-            is_thorough: self.doubted.remove(&shard),
-            has_failed: failed.is_some(),
-        };
+        let is_thorough = self.doubted.remove(&shard);
         let owner = Owner {
             node: with.node,
             term: with.term,
         };
         self.errands.spawn(async move {
-            let is_complete = resync_client::reconcile_shard(&inner, shard, owner, manner).await;
+            let is_complete =
+                resync_client::reconcile_shard(&inner, shard, owner, is_thorough).await;
             inner.meters.record_resync(is_complete);
             TaskOutcome::Reconciled {
                 shard,
                 with,
-                manner,
+                is_thorough,
                 is_complete,
             }
         });
     }
 
-    fn schedule_retry(&mut self, shard: ShardId, with: ReconcileTarget, manner: ReconcileOptions) {
-        if manner.is_thorough {
+    fn schedule_retry(&mut self, shard: ShardId, with: ReconcileTarget, is_thorough: bool) {
+        if is_thorough {
             self.doubted.insert(shard);
         }
         let before = self.failed.get(&shard).filter(|failed| failed.with == with);
@@ -404,7 +402,7 @@ impl Reconciler {
             Ok(TaskOutcome::Reconciled {
                 shard,
                 with,
-                manner,
+                is_thorough,
                 is_complete,
             }) => {
                 self.comparing.remove(&shard);
@@ -412,7 +410,7 @@ impl Reconciler {
                     self.compared.insert(shard, with);
                     self.failed.remove(&shard);
                 } else {
-                    self.schedule_retry(shard, with, manner);
+                    self.schedule_retry(shard, with, is_thorough);
                 }
             },
             Ok(TaskOutcome::DisconnectsSent(shard, is_recorded)) => {

@@ -27,31 +27,21 @@ pub(super) const CHUNK_SIZE: usize = 1_000;
 /// Timeout of one chunk. The reconciliation restarts when it expires.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReconcileOptions {
-    /// Always send the full list, because a summary may not reveal the mismatch.
-    pub(crate) is_thorough: bool,
-    /// The previous reconciliation did not complete.
-    pub(crate) has_failed: bool,
-}
-
 /// Sends this node's connections for a shard and closes those that the owner reports as obsolete.
 /// Returns `true` if the owner accepted everything.
+///
+/// `is_thorough` always sends the full list, because a summary may not reveal the mismatch.
 pub(crate) async fn reconcile_shard(
     inner: &Arc<Inner>,
     shard: ShardId,
     owner: Owner,
-    manner: ReconcileOptions,
+    is_thorough: bool,
 ) -> bool {
-    let mut is_heard = !manner.has_failed;
-    if !manner.is_thorough
-        && let Some(summary) = build_summary(inner, shard, owner)
-    {
+    if !is_thorough && let Some(summary) = build_summary(inner, shard, owner) {
         match call_owner(inner, owner.node, summary).await {
             Ok(Ok(DigestMatches(true))) => return true,
-            Ok(Ok(DigestMatches(false))) => is_heard = true,
-            // The owner does not support summaries.
-            Err(PeerError::Refused { .. }) => {},
+            // The summary differs, or the owner does not support summaries.
+            Ok(Ok(DigestMatches(false))) | Err(PeerError::Refused { .. }) => {},
             Ok(_) | Err(_) => return false,
         }
     }
@@ -67,9 +57,10 @@ pub(crate) async fn reconcile_shard(
         opening: Vec::new(),
         ended: Vec::new(),
     };
-    // Probe with an empty chunk first. A new owner rejects requests while it loads its shard, and
-    // repeated full lists from all gateways would starve the load.
-    if !is_heard && !reconcile_chunk(inner, owner.node, empty()).await {
+    // An empty chunk opens the owner's sweep before the list is read. Otherwise a connect could
+    // overtake the list, and the sweep would mark it as lost. The chunk also spares a new owner
+    // the full lists of all gateways while it loads its shard.
+    if !reconcile_chunk(inner, owner.node, empty()).await {
         return false;
     }
     let mut held = inner.gateway.connections(shard);
@@ -78,7 +69,7 @@ pub(crate) async fn reconcile_shard(
     let parts = connected.len().max(ended.len()).max(1);
     for index in 0..parts {
         let part = Resync {
-            is_first: index == 0,
+            is_first: false,
             is_last: index + 1 == parts,
             connected: connected.next().unwrap_or_default().to_vec(),
             opening: std::mem::take(&mut held.opening),

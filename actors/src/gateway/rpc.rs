@@ -145,6 +145,7 @@ pub struct Resync {
     pub boot: u64,
     /// Identifies the reconciliation that this part belongs to.
     pub round: u64,
+    /// Opens the owner's sweep. The gateway reads its list only after the response to this part.
     pub is_first: bool,
     /// After the last part, clients that no part listed are not connected to this gateway.
     pub is_last: bool,

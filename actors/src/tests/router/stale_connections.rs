@@ -3,7 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
 use umbel_core::{
     device::{Connect, DisconnectReason, Presence},
     ids::{NodeId, SessionEpoch},
@@ -12,10 +15,10 @@ use umbel_core::{
 
 use super::{
     super::{client, connect_request, device, eventually, request, version, will},
-    net::{RpcOutcome, TestCluster},
+    net::{RpcOutcome, SHARDS, TestCluster, shard},
     schedule::SeededRng,
 };
-use crate::{Refused, ports::EvictReason};
+use crate::{Delivery, FleetEventKind, Refused, ports::EvictReason};
 
 const GRACE: Duration = Duration::from_secs(31);
 const CLIENTS: u32 = 8;
@@ -406,4 +409,43 @@ async fn g8_a_late_update_from_a_superseded_connection_is_ignored() {
     assert_eq!(net.count("$aws/things/d/shadow/update/rejected"), 0);
     let latest = say(2, newer, r#"{"state":{"reported":{"on":false}}}"#).await;
     assert_eq!(version(&latest.expect("served")), 2);
+}
+
+#[tokio::test]
+async fn g7_a_connect_that_overtakes_the_gateways_connection_list_stays_online() {
+    let net = TestCluster::new(2).await;
+    let mut events = net.router(2).events(None);
+    let (delay, mut delayed) = mpsc::channel(64);
+    net.set_rpc_filter(move |label| match label {
+        "resync" => {
+            let (release, until) = watch::channel(false);
+            delay.try_send(release).expect("few requests wait");
+            RpcOutcome::RequestDelayed(until)
+        },
+        _ => RpcOutcome::Delivered,
+    });
+    // A client of every shard connects while each part of a list is in flight.
+    let mut ids = (0..).map(name);
+    for _ in 0..2 * SHARDS {
+        let release = delayed.recv().await.expect("the periodic reconciliation");
+        for number in 0..SHARDS {
+            let id = ids.find(|id| shard(id).0 == number).expect("an ID");
+            let connected = net.connect(1, &id, connect_with_will(&id)).await;
+            connected.expect("admitted");
+        }
+        release.send_replace(true);
+    }
+    net.clear_rpc_filter();
+    while let Some(release) = delayed.recv().await {
+        release.send_replace(true);
+    }
+    eventually("the resync is complete", || !net.is_resync_pending()).await;
+    net.router(2).local().common.feed.close();
+    let mut states = Vec::new();
+    while let Delivery::Event(event) = events.next().await {
+        if let FleetEventKind::Presence { presence, .. } = event.kind {
+            states.push(presence);
+        }
+    }
+    assert_eq!(states, vec!["online"; usize::from(2 * SHARDS * SHARDS)]);
 }

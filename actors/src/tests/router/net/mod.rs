@@ -46,6 +46,8 @@ type ResponseLoss = (&'static str, Box<dyn FnOnce() + Send>);
 pub(crate) enum RpcOutcome {
     Delivered,
     RequestLost,
+    /// The request waits for this signal, so later requests overtake it.
+    RequestDelayed(watch::Receiver<bool>),
     /// The request is processed, and the response is lost.
     ResponseLost,
     /// The request is processed, and the response waits for this signal.

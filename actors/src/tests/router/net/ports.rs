@@ -98,6 +98,12 @@ impl Peers for FakeTransport {
         // As on a real link, the request is processed even if the caller stops waiting.
         let work = tokio::spawn(async move {
             let request: FleetRequest = codec::decode(1, &request).expect("decodes");
+            if let RpcOutcome::RequestDelayed(mut until) = fate.clone() {
+                until
+                    .wait_for(|is_over| *is_over)
+                    .await
+                    .expect("the sender is alive");
+            }
             let mut alive = site.alive.subscribe();
             let response = tokio::select! {
                 response = site.router.serve(me, request) => response,
