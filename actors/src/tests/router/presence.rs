@@ -446,7 +446,6 @@ async fn a_mass_disconnect_starts_a_bounded_number_of_actors() {
 #[tokio::test]
 async fn a_repeated_disconnect_is_republished_only_by_a_new_owner() {
     let net = TestCluster::new(3).await;
-    net.clock.advance(Duration::from_secs(1));
     let epoch = net
         .connect(1, "d", connect_request(None))
         .await

@@ -133,6 +133,8 @@ impl TestCluster {
         for node in 1..=count {
             net.start(node, 1).await;
         }
+        // An owner republishes a repeated disconnect unless it was recorded after the takeover.
+        net.clock.advance(Duration::from_millis(1));
         net
     }
 
