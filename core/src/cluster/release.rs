@@ -17,11 +17,12 @@ impl Release {
     pub const FIRST: Self = Self(0, 1, 0);
     /// Adds [`NodeState::Leaving`].
     pub const V0_2: Self = Self(0, 2, 0);
+    pub const V0_3: Self = Self(0, 3, 0);
     /// Write this release's new rows and messages only when it is the [oldest
     /// release](ClusterMap::oldest_release).
-    pub const V0_3: Self = Self(0, 3, 0);
+    pub const V0_4: Self = Self(0, 4, 0);
     /// The release of this build.
-    pub const THIS: Self = Self::V0_3;
+    pub const THIS: Self = Self::V0_4;
 
     /// The release of a version like `0.2.0` or `0.2.0-rc.1`.
     pub fn parse(version: &str) -> Option<Self> {
