@@ -121,6 +121,10 @@ impl Assignment {
         self.is_steady(device) && self.is_chosen(device, share, 0.75)
     }
 
+    pub(crate) fn is_persistent(&self, device: u32) -> bool {
+        self.is_chosen(device, Some(self.shape.session.persistent), 0.0)
+    }
+
     /// Chooses a share of the whole fleet, evenly over the workers.
     fn is_chosen(&self, device: u32, share: Option<f64>, offset: f64) -> bool {
         let Some(share) = share.filter(|_| device < self.devices()) else {

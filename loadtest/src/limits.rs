@@ -7,7 +7,11 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::{assignment::Server, worker::CLIENTS_PER_ADDRESS};
+use crate::{
+    assignment::Server,
+    shape::{RetryPolicy, Shape},
+    worker::CLIENTS_PER_ADDRESS,
+};
 
 /// Devices of one worker process, if the limit on open files allows as many.
 const PER_WORKER: u64 = 20_000;
@@ -53,19 +57,21 @@ pub(crate) struct WorkerPlan {
 }
 
 /// Divides the fleet among workers. The error names the exceeded limit.
-pub(crate) fn divide(devices: u32, server: &Server) -> Result<WorkerPlan> {
+pub(crate) fn divide(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
+    // Devices that never retry model arrivals, of which the server may reject most.
+    let must_all_connect = shape.connection.retry != RetryPolicy::Never;
     let files = "/proc/sys/fs/file-nr";
     let ports = "/proc/sys/net/ipv4/ip_local_port_range";
     let machine = MachineLimits {
         files: raise_files()?,
         system_files: number(files, 2)?.saturating_sub(number(files, 0)?),
-        server_files: is_local(server)
+        server_files: (must_all_connect && is_local(server))
             .then(|| listener::files_left(&server.addresses))
             .flatten(),
         ports: number(ports, 1)?.saturating_sub(number(ports, 0)?) + 1,
         memory: available_memory()?,
     };
-    machine.divide(devices.into(), server)
+    machine.divide(shape.devices.into(), server)
 }
 
 /// Checks the limits for nodes that will be started locally. `all` is the total number of

@@ -123,7 +123,7 @@ pub(crate) type Values = Vec<(u64, u64)>;
 /// A worker's progress report, sent several times per second.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Sample {
-    /// All clients of the worker are connected and subscribed.
+    /// All clients of the worker are connected and subscribed, or do not retry.
     pub(crate) is_ready: bool,
     /// The verifying subscribers are ready, or none are needed.
     pub(crate) is_checking: bool,
@@ -131,6 +131,8 @@ pub(crate) struct Sample {
     pub(crate) is_last: bool,
     /// Resident memory that the worker allocated for its clients.
     pub(crate) own_bytes: u64,
+    /// Longest time for which the worker was behind, in microseconds.
+    pub(crate) lag: u64,
     /// Cumulative counts.
     pub(crate) counts: BTreeMap<Count, u64>,
     /// Latencies since the last sample, in microseconds.

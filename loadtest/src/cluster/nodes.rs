@@ -281,6 +281,10 @@ impl Nodes {
         self.node(n)?.at("http")
     }
 
+    pub(crate) fn apis(&self) -> Result<Vec<SocketAddr>> {
+        (0..self.count()).map(|n| self.api(n)).collect()
+    }
+
     /// Returns the address of a node's listener.
     pub(crate) fn listener(&self, n: usize, name: &str) -> Result<SocketAddr> {
         self.node(n)?.at(name)

@@ -53,7 +53,11 @@ pub(super) async fn run_shape(
     };
     let played = play.run(&mut None).await;
     broker.stop().await?;
-    Ok(measures(&played?.0))
+    let (report, _) = played?;
+    if let Some(reason) = report.invalid_reason() {
+        eprintln!("{reason}");
+    }
+    Ok(measures(&report))
 }
 
 /// Extracts the values to compare: the cost per operation, then the client-side results.

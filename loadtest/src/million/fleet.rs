@@ -22,7 +22,9 @@ use crate::{
     limits,
     measure::{Count, Latency},
     programs,
-    run::{Finding, LoadTest, Outputs, Report, RunController, Stage, control_channel},
+    run::{
+        CauseMonitor, Finding, LoadTest, Outputs, Report, RunController, Stage, control_channel,
+    },
     shape::{Heartbeat, Reports, Shape, Span, Tls},
 };
 
@@ -51,6 +53,9 @@ pub(crate) struct FleetArgs {
     /// Length of the measurement, which starts when all devices are connected.
     #[arg(long, default_value = "2m")]
     hold: Span,
+    /// Longest time for which the load generator may be behind in a valid run.
+    #[arg(long, default_value = "10s")]
+    lag_max: Span,
     /// Path of the umbel binary. Default: next to this program.
     #[arg(long)]
     umbel: Option<PathBuf>,
@@ -98,8 +103,9 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
         shape,
     };
     let mut lines = args.outputs.lines()?;
+    let monitor = CauseMonitor::new(&nodes.apis()?);
     let measuring = until_interrupted(args.measure(&nodes, director));
-    let (ran, costs) = tokio::join!(test.run(&mut lines), measuring);
+    let (ran, costs) = tokio::join!(monitor.run(test, &mut lines), measuring);
     let (mut report, seconds) = ran?;
     report.findings = [check(&report, &nodes).await?, costs?].concat();
     args.outputs
@@ -116,6 +122,7 @@ impl FleetArgs {
             connecting_max: Some(CONNECTING_MAX),
             duration: Span::from_duration(self.hold.duration() + super::PHASE_TIMEOUT),
             keep_alive: KEEP_ALIVE,
+            lag_max: self.lag_max,
             heartbeat: Heartbeat {
                 every: KEEP_ALIVE,
                 ..Heartbeat::default()

@@ -33,7 +33,7 @@ use crate::{
     },
     interrupt::until_interrupted,
     limits, programs,
-    run::{Finding, LoadTest, Outputs, control_channel},
+    run::{CauseMonitor, Finding, LoadTest, Outputs, control_channel},
     shape::Span,
 };
 
@@ -59,6 +59,9 @@ pub(crate) struct MillionArgs {
     /// Number of shards. All owners share this machine, so more shards mean fewer connects per log entry.
     #[arg(long, default_value_t = 12)]
     shards: u16,
+    /// Longest time for which the load generator may be behind in a valid run.
+    #[arg(long, default_value = "10s")]
+    lag_max: Span,
     /// Path of the umbel binary. Default: next to this program.
     #[arg(long)]
     umbel: Option<PathBuf>,
@@ -73,7 +76,8 @@ pub(crate) struct MillionArgs {
 pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
     let plan = Plan::new(args.scale, limits::raise_files()?)?;
-    let shape = plan.shape(args.connect_rate, args.hold, args.heartbeat)?;
+    let mut shape = plan.shape(args.connect_rate, args.hold, args.heartbeat)?;
+    shape.lag_max = args.lag_max;
     let folder = WorkDir::at(args.folder.as_deref())?;
     let place = folder.subdir("nodes")?;
     let free = limits::available_memory()?;
@@ -110,11 +114,12 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
         directed: Some(directed),
         shape,
     };
+    let monitor = CauseMonitor::new(&nodes.apis()?);
     let mut course = Scenario::new(nodes, free, &plan, args.hold, args.heartbeat);
     let mut lines = args.outputs.lines()?;
     let mut seen = Observations::default();
     let (played, done) = {
-        let mut playing = pin!(fleet.run(&mut lines));
+        let mut playing = pin!(monitor.run(fleet, &mut lines));
         tokio::select! {
             done = course.run(director, &mut seen) => (playing.await, done),
             played = &mut playing => (played, Err(anyhow!("it was ended early"))),

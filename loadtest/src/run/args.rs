@@ -25,6 +25,9 @@ pub(crate) struct RunArgs {
     /// Process IDs of the server, to report its memory and CPU time.
     #[arg(long, value_delimiter = ',')]
     pub(super) pid: Vec<u32>,
+    /// HTTP addresses of the Umbel nodes, to report why they closed or refused connections.
+    #[arg(long, value_delimiter = ',', value_name = "ADDRESS")]
+    pub(super) metrics: Vec<SocketAddr>,
     #[command(flatten)]
     pub(super) outputs: Outputs,
 }
@@ -85,6 +88,12 @@ pub(crate) struct Changes {
     /// Duration of the measurement after all devices have connected (default: 30s).
     #[arg(long)]
     duration: Option<Span>,
+    /// Delay of everything that a device sends (default: 0s).
+    #[arg(long)]
+    delay: Option<Span>,
+    /// Longest time for which the load generator may be behind in a valid run (default: 2s).
+    #[arg(long)]
+    lag_max: Option<Span>,
 }
 
 impl RunArgs {
@@ -136,6 +145,8 @@ impl Changes {
         change(&mut shape.heartbeat.every, self.heartbeat);
         change(&mut shape.keep_alive, self.keep_alive);
         change(&mut shape.duration, self.duration);
+        change(&mut shape.connection.delay, self.delay);
+        change(&mut shape.lag_max, self.lag_max);
         match self.updates_per_hour {
             Some(rate) if rate > 0.0 => {
                 let every = Span::from_duration(Duration::try_from_secs_f64(HOUR / rate)?);

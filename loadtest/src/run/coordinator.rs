@@ -10,6 +10,7 @@ use tokio::{
 };
 
 use super::{
+    causes::Causes,
     control::{ControlMessage, ControlReceiver, RunCommand},
     phases::Phases,
     report::{Report, SecondStats, ServerUsage, Stage},
@@ -28,6 +29,8 @@ use crate::{
 
 /// Time without new connections after which the measurement starts anyway.
 const CONNECT_STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Most round trips of one connect: two for TLS 1.2, CONNECT and SUBSCRIBE.
+const CONNECT_ROUND_TRIPS: u32 = 4;
 /// Maximum connect time beyond the shape's ramp.
 const CONNECT_MAX: Duration = Duration::from_mins(2);
 /// Time for the workers to finish beyond the shape's drain: a fixed part, and a part per
@@ -57,7 +60,7 @@ pub(crate) type Lines = Box<dyn Write + Send>;
 impl LoadTest {
     /// Runs to completion. Returns the report and the per-second statistics for charts.
     pub(crate) async fn run(self, lines: &mut Option<Lines>) -> Result<(Report, Vec<SecondStats>)> {
-        let limits = limits::divide(self.shape.devices, &self.server)?;
+        let limits = limits::divide(&self.shape, &self.server)?;
         eprintln!("{} devices: {}", self.shape.devices, limits.text);
         let assignment = Assignment {
             shape: self.shape.clone(),
@@ -112,10 +115,12 @@ impl Run {
     fn new(shape: Shape, workers: Workers, count: u32, pids: &[u32]) -> Result<Self> {
         let started = Instant::now();
         let mut server = Processes::new(pids)?;
+        let ramp =
+            shape.ramp().duration() + shape.connection.delay.duration() * CONNECT_ROUND_TRIPS;
         Ok(Self {
             before: server.cost().unwrap_or_default(),
-            connect_max: shape.ramp().duration() + CONNECT_MAX,
-            until: started + shape.ramp().duration() + CONNECT_STALL_TIMEOUT,
+            connect_max: ramp + CONNECT_MAX,
+            until: started + ramp + CONNECT_STALL_TIMEOUT,
             terminal: Terminal::new(&shape),
             shape,
             workers,
@@ -314,6 +319,9 @@ impl Run {
             server: self.cost,
             server_connecting: self.connecting_cost,
             own_bytes_per_device: self.totals.own_bytes() as f64 / f64::from(self.shape.devices),
+            valid: self.totals.lag <= self.shape.lag_max.duration(),
+            lag_seconds: self.totals.lag.as_secs_f64(),
+            causes: Causes::default(),
             shape: self.shape,
             limits,
             phases: self.phases.into_all(),

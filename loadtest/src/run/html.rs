@@ -287,6 +287,13 @@ fn tables(report: &Report) -> String {
             format_args!("<tr><td>{}<td>{number}", escape(failure)),
         );
     }
+    text += "</table><h2>Close and refusal causes</h2><table>";
+    for (title, causes) in report.causes.rows() {
+        put(
+            &mut text,
+            format_args!("<tr><td>{title}<td>{}", escape(&causes)),
+        );
+    }
     text += "</table>";
     let shape = toml::to_string(&report.shape).unwrap_or_default();
     put(

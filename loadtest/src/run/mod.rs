@@ -4,6 +4,7 @@
 //! measuring, finishing) and aggregates their samples. Each stage has a timeout.
 
 mod args;
+mod causes;
 mod chart;
 pub(crate) mod control;
 mod coordinator;
@@ -23,6 +24,7 @@ use anyhow::Result;
 
 pub(crate) use self::{
     args::{Changes, RunArgs},
+    causes::CauseMonitor,
     control::{RunController, control_channel},
     coordinator::LoadTest,
     findings::Finding,
@@ -43,7 +45,8 @@ pub(crate) async fn run(args: RunArgs) -> Result<ExitCode> {
         directed: None,
     };
     let mut lines = args.outputs.lines()?;
-    let (report, seconds) = play.run(&mut lines).await?;
+    let monitor = CauseMonitor::new(&args.metrics);
+    let (report, seconds) = monitor.run(play, &mut lines).await?;
     let shape = args.shape.as_deref().map(Path::new);
     let title = shape.and_then(Path::file_stem);
     let title = title.map_or_else(|| "load test".into(), |title| title.to_string_lossy());

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use serde::Serialize;
 
 use super::{
+    causes::Causes,
     findings::{self, Finding},
     phases::Phase,
     totals::Percentiles,
@@ -60,6 +61,11 @@ impl SecondStats {
 /// The result of a run.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Report {
+    /// `false` if the lag exceeded the shape's `lag_max`.
+    pub(crate) valid: bool,
+    /// Longest time for which the load generator was behind.
+    pub(crate) lag_seconds: f64,
+    pub(crate) causes: Causes,
     /// Requested number of devices.
     pub(crate) devices: u32,
     /// Devices connected when the measurement ended.
@@ -139,6 +145,9 @@ impl Report {
         for (failure, count) in &self.failures {
             writeln!(text, "{count:>12} × {failure}").expect("writing to a String cannot fail");
         }
+        for (title, causes) in self.causes.rows() {
+            writeln!(text, "{title}: {causes}").expect("writing to a String cannot fail");
+        }
         // Runs that kill nodes report the server usage as a finding.
         if let Some(server) = &self.server
             && self.findings.is_empty()
@@ -158,14 +167,32 @@ impl Report {
         text
     }
 
+    pub(crate) fn count(&self, count: Count) -> u64 {
+        self.counts.get(&count).copied().unwrap_or_default()
+    }
+
+    /// Returns why the results do not describe the server.
+    pub(crate) fn invalid_reason(&self) -> Option<String> {
+        (!self.valid).then(|| {
+            format!(
+                "invalid run: the load generator was behind for {:.1} s (lag_max is {}); \
+                 reduce the load, or give the generator more CPU time",
+                self.lag_seconds, self.shape.lag_max
+            )
+        })
+    }
+
     /// Returns why the run failed: the result is invalid, or the server violated a guarantee.
     pub(crate) fn failure_reason(&self) -> Option<String> {
+        if !self.valid {
+            return self.invalid_reason();
+        }
         if !self.findings.is_empty() {
             let broken = self.findings.iter().filter(|one| one.kept == Some(false));
             let broken: Vec<_> = broken.map(|one| one.what.as_str()).collect();
             return (!broken.is_empty()).then(|| format!("not as promised: {}", broken.join("; ")));
         }
-        let count = |count| self.counts.get(&count).copied().unwrap_or_default();
+        let count = |count| self.count(count);
         if count(Count::CheckersLost) > 0 {
             return Some(
                 "a checking client lost its connection: what it missed counts as lost".to_owned(),

@@ -1,6 +1,6 @@
 //! Aggregates the workers' samples.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
@@ -14,6 +14,8 @@ const LATENCY_MAX: u64 = 3_600_000_000;
 /// Totals over all workers.
 pub(super) struct Totals {
     workers: Vec<Worker>,
+    /// Longest lag of any worker.
+    pub(super) lag: Duration,
     all: BTreeMap<Latency, Histogram<u64>>,
     /// Since the last call of [`Self::recent_latencies`].
     recent: BTreeMap<Latency, Histogram<u64>>,
@@ -46,6 +48,7 @@ impl Totals {
     pub(super) fn new(workers: u32) -> Self {
         Self {
             workers: vec![Worker::default(); workers as usize],
+            lag: Duration::ZERO,
             all: BTreeMap::new(),
             recent: BTreeMap::new(),
             phase: BTreeMap::new(),
@@ -54,6 +57,7 @@ impl Totals {
 
     /// Adds a worker's sample.
     pub(super) fn add(&mut self, worker: usize, sample: Sample) {
+        self.lag = self.lag.max(Duration::from_micros(sample.lag));
         for (latency, values) in sample.latencies {
             for histograms in [&mut self.all, &mut self.recent, &mut self.phase] {
                 let histogram = histograms.entry(latency).or_insert_with(histogram);

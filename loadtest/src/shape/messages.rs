@@ -75,6 +75,27 @@ impl Default for ShadowUpdates {
     }
 }
 
+/// Shadow updates for a limited time. Devices do not wait for the responses.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Burst {
+    /// Offset from the start of the measurement.
+    pub(crate) after: Span,
+    pub(crate) duration: Span,
+    /// Time between two updates of a device.
+    pub(crate) every: Span,
+}
+
+impl Default for Burst {
+    fn default() -> Self {
+        Self {
+            after: Span::seconds(5),
+            duration: Span::seconds(20),
+            every: Span::seconds(1),
+        }
+    }
+}
+
 /// A change of the desired state, requested by an app.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -168,9 +189,13 @@ fn check_messages(every: Span, bytes: usize, qos: u8, topic: &str) -> Result<()>
         "bytes: from {STAMP_BYTES}, which hold the number and the time, to {PAYLOAD_MAX}"
     );
     ensure!(qos <= 1, "qos: 0 or 1");
+    check_topic("topic", topic)
+}
+
+pub(super) fn check_topic(key: &str, topic: &str) -> Result<()> {
     ensure!(
         !topic.is_empty() && topic.len() < 1000 && !topic.contains(['+', '#', '\0']),
-        "topic: one to publish to, without wildcards"
+        "{key}: a topic to publish to, without wildcards"
     );
     Ok(())
 }

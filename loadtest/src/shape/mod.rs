@@ -4,6 +4,7 @@
 //! combined by merging their tables into one file.
 
 mod connections;
+mod device;
 mod messages;
 mod shipped;
 mod span;
@@ -15,7 +16,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     connections::{Flapping, Heartbeat, HeartbeatKind, Http, Silence, SlowReaders, Storm, Tls},
-    messages::{Broadcast, Desired, Reports, STAMP_BYTES, ShadowUpdates, Telemetry, Via},
+    device::{Connection, RetryPolicy, Session},
+    messages::{Broadcast, Burst, Desired, Reports, STAMP_BYTES, ShadowUpdates, Telemetry, Via},
     shipped::SHIPPED,
     span::Span,
 };
@@ -37,6 +39,10 @@ pub(crate) struct Shape {
     pub(crate) drain: Span,
     /// MQTT keep-alive interval.
     pub(crate) keep_alive: Span,
+    /// Longest time for which the load generator may be behind in a valid run.
+    pub(crate) lag_max: Span,
+    pub(crate) connection: Connection,
+    pub(crate) session: Session,
     pub(crate) heartbeat: Heartbeat,
     /// Devices post their messages over HTTP instead of speaking MQTT.
     pub(crate) http: Option<Http>,
@@ -46,6 +52,8 @@ pub(crate) struct Shape {
     pub(crate) reports: Option<Reports>,
     /// Updates of the device's own shadow (AWS topics).
     pub(crate) shadow: Option<ShadowUpdates>,
+    /// Additional shadow updates for a limited time.
+    pub(crate) burst: Option<Burst>,
     /// A change that the fleet must apply.
     pub(crate) desired: Option<Desired>,
     /// Messages to the whole fleet.
@@ -70,12 +78,16 @@ impl Default for Shape {
             duration: Span::seconds(30),
             drain: Span::seconds(10),
             keep_alive: Span::seconds(60),
+            lag_max: Span::seconds(2),
+            connection: Connection::default(),
+            session: Session::default(),
             heartbeat: Heartbeat::default(),
             http: None,
             tls: Tls::default(),
             telemetry: None,
             reports: None,
             shadow: None,
+            burst: None,
             desired: None,
             broadcast: None,
             flapping: None,
@@ -146,6 +158,12 @@ impl Shape {
         );
         ensure!(self.drain <= Span::seconds(600), "drain: at most 10m");
         self.heartbeat.check(self.keep_alive)?;
+        self.connection.check().context("connection")?;
+        self.session.check().context("session")?;
+        self.check_activities()
+    }
+
+    fn check_activities(&self) -> Result<()> {
         ensure!(
             (self.heartbeat.by == HeartbeatKind::Http) == self.http.is_some(),
             "heartbeat.by = \"http\" and [http] go together: devices speak HTTP or MQTT"
@@ -178,6 +196,16 @@ impl Shape {
         }
         if let Some(shadow) = &self.shadow {
             shadow.check().context("shadow")?;
+        }
+        if let Some(burst) = &self.burst {
+            ensure!(
+                burst.every > Span::default(),
+                "burst: every must be above 0"
+            );
+            ensure!(
+                self.shadow.is_some(),
+                "[burst] adds to the updates of [shadow]: add that table"
+            );
         }
         if let Some(flapping) = &self.flapping {
             flapping.check().context("flapping")?;
@@ -237,6 +265,7 @@ mod tests {
             slow_readers: Some(SlowReaders::default()),
             silence: Some(Silence::default()),
             connecting_max: Some(1),
+            burst: Some(Burst::default()),
             ..Shape::default()
         };
         let manual = include_str!("../../../docs/loadtest.md");
@@ -271,6 +300,11 @@ mod tests {
             ("[telemetry]\nbytes = 8", "bytes"),
             ("[telemetry]\ntopic = \"a/#\"", "wildcards"),
             ("[telemetry]\njitter = 1.5", "jitter"),
+            ("[connection]\ndelay = \"30s\"", "longer than delay"),
+            ("[session]\npersistent = 2.0", "persistent"),
+            ("[session]\nwill = \"a/#\"", "will"),
+            ("[session]\nfilter = \"#/a\"", "filter"),
+            ("[burst]", "[shadow]"),
             ("[telemetries]", "unknown field"),
             ("duration = 30", "string"),
             ("duration = \"30 seconds\"", "write 500ms"),

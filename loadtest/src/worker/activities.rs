@@ -3,6 +3,7 @@
 use super::{
     activity::Activity,
     broadcast::Broadcast,
+    burst::Burst,
     churn::{Churn, ChurnKind},
     desired::Desired,
     reports::Reports,
@@ -62,6 +63,11 @@ pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
     let storm = shape.storm.clone().map(ChurnKind::Storm);
     for reason in flapping.into_iter().chain(storm) {
         activities.push(Box::new(Churn::new(reason, assignment)));
+    }
+    // Must precede the shadow activity too.
+    if let Some(settings) = shape.burst.clone() {
+        let index = activities.len() as u8;
+        activities.push(Box::new(Burst::new(settings, index, assignment)));
     }
     if let Some(settings) = shape.shadow.clone() {
         let index = activities.len() as u8;

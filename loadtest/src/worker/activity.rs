@@ -7,6 +7,7 @@
 use super::{
     clock::Micros,
     http,
+    lag::ActiveTime,
     names::Names,
     packet::{self, Message},
     pending::{Pending, PendingAck},
@@ -69,6 +70,7 @@ pub(super) trait Activity {
 pub(super) struct ClientContext<'a> {
     pub(super) client: u32,
     pub(super) now: Micros,
+    pub(super) active_time: ActiveTime,
     pub(super) names: &'a Names,
     pub(super) stats: &'a mut Stats,
     pub(super) out: &'a mut Vec<u8>,

@@ -15,10 +15,11 @@ use super::{
     stats::Stats,
     wheel::TICK,
 };
-use crate::{assignment::Assignment, backoff, shape};
+use crate::{assignment::Assignment, shape};
 
 pub(super) struct Churn {
     reason: ChurnKind,
+    connection: shape::Connection,
     /// Time of each device's next disconnect.
     due: Vec<Micros>,
     finish: Micros,
@@ -33,6 +34,7 @@ impl Churn {
     pub(super) fn new(reason: ChurnKind, assignment: &Assignment) -> Self {
         Self {
             reason,
+            connection: assignment.shape.connection.clone(),
             due: vec![NEVER; assignment.devices() as usize],
             finish: NEVER,
         }
@@ -81,9 +83,9 @@ impl Activity for Churn {
                 }
             },
             ChurnKind::Storm(_) => {
-                let pause = backoff::jittered_delay(0);
+                let pause = self.connection.retry_pause(0);
                 let since = std::mem::replace(due, NEVER);
-                let at = turn.now + pause.as_micros() as Micros;
+                let at = turn.now + pause.micros();
                 Leave::Reconnect { since, at }
             },
         };

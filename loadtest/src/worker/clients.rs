@@ -2,7 +2,7 @@
 
 use std::os::fd::OwnedFd;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::Result;
 use rustix::event::epoll::{self, EventFlags};
 
 use super::{
@@ -10,8 +10,9 @@ use super::{
     activities::activities,
     activity::Activity,
     clock::{Micros, NEVER, SECOND, now},
-    connect::CONNECT_TIMEOUT,
     connect_window::ConnectLimiter,
+    delay::DelayQueue,
+    lag::{ActiveTime, Lag},
     names::Names,
     packet,
     pending::Pending,
@@ -49,6 +50,9 @@ pub(super) struct Clients {
     pub(super) ping_every: Micros,
     pub(super) is_finishing: bool,
     pub(super) connected: usize,
+    /// Devices that failed and do not retry.
+    pub(super) abandoned: usize,
+    pub(super) lag: Lag,
     pub(super) pace: ConnectLimiter,
     /// Shared scratch buffers: outgoing packets, incoming bytes and due clients.
     pub(super) out: Vec<u8>,
@@ -69,6 +73,10 @@ pub(super) struct Client {
     pub(super) since: Micros,
     /// Time of the next connect, or deadline of the current attempt.
     pub(super) at: Micros,
+    /// Start of the current attempt, or send time of the unanswered PINGREQ.
+    pub(super) waiting_since: ActiveTime,
+    /// Start of the last attempt.
+    pub(super) dialed: Micros,
     pub(super) ping_due: Micros,
     /// Next read of a slow reader. `NEVER` for clients that read immediately.
     pub(super) read_due: Micros,
@@ -126,6 +134,8 @@ impl Clients {
                 attempts: 0,
                 since: at,
                 at,
+                waiting_since: ActiveTime::default(),
+                dialed: 0,
                 ping_due: NEVER,
                 read_due: NEVER,
                 interest: EventFlags::empty(),
@@ -137,17 +147,20 @@ impl Clients {
         let beat = &assignment.shape.heartbeat;
         let connecting_max = assignment.shape.connecting_max;
         let connecting_max = connecting_max.map(|max| max.div_ceil(assignment.workers.max(1)));
+        let delayed = DelayQueue::new(assignment.shape.connection.delay.micros(), names.checker());
         Ok(Self {
             epoll,
             table,
             wheel,
-            streams: Streams::new(count, secure),
+            streams: Streams::new(count, secure, delayed),
             pending: Pending::new(count),
             stats: Stats::new(),
             activities,
             ping_every: beat.while_connecting.unwrap_or(beat.every).micros(),
             is_finishing: false,
             connected: 0,
+            abandoned: 0,
+            lag: Lag::new(now()),
             pace: ConnectLimiter::new(connecting_max),
             out: Vec::new(),
             inbound: Vec::new(),
@@ -267,6 +280,7 @@ impl Clients {
             {
                 // Ignore errors, because the server may be gone.
                 let _gone = self.streams.write(client, &socket, &packet::DISCONNECT);
+                let _gone = self.streams.release(client, &socket, NEVER);
             }
         }
         for activity in &mut self.activities {
@@ -276,7 +290,8 @@ impl Clients {
 
     pub(super) fn sample(&mut self) -> Sample {
         let mut sample = self.stats.sample();
-        sample.is_ready = self.connected == self.table.len();
+        sample.is_ready = self.connected + self.abandoned == self.table.len();
+        sample.lag = self.lag.longest(now());
         let checker = self.table.get(self.names.checker() as usize);
         sample.is_checking = checker.is_none_or(|checker| checker.phase == Phase::Ready);
         sample
@@ -289,6 +304,9 @@ impl Clients {
     /// Advances a client: connects it, runs its due actions, or times out its connection attempt.
     fn advance(&mut self, client: u32) {
         let now = now();
+        if let Err(error) = self.send_delayed(client, now) {
+            self.on_connection_error(client, &error);
+        }
         let &mut Client {
             phase,
             at,
@@ -306,13 +324,28 @@ impl Clients {
             },
             Phase::Disconnected => self.dial(client),
             Phase::Dialing | Phase::Handshaking | Phase::Subscribing => {
-                Err(anyhow!("no answer within {} s", CONNECT_TIMEOUT / SECOND))
+                self.expire_attempt(client, now)
             },
         };
         if let Err(error) = done {
             self.on_connection_error(client, &error);
         }
         self.schedule(client);
+    }
+
+    fn send_delayed(&mut self, client: u32, now: Micros) -> Result<()> {
+        let this = &self.table[client as usize];
+        if let Some(socket) = &this.socket
+            && self.streams.delayed.due(client) <= now
+        {
+            let released = self.streams.release(client, socket, now);
+            // A silent client has left epoll, and notices no error.
+            if this.phase != Phase::Silent {
+                released?;
+                self.flush(client)?;
+            }
+        }
+        Ok(())
     }
 
     /// Schedules a client's next wake-up in the timing wheel.
@@ -332,6 +365,7 @@ impl Clients {
             Phase::Disconnected if self.is_finishing => NEVER,
             _ => at,
         };
+        let due = due.min(self.streams.delayed.due(client));
         if due != NEVER {
             self.wheel.schedule(client, due);
         }
@@ -361,20 +395,10 @@ impl Clients {
 
     /// Sends a due heartbeat, then runs activities until none is due or the client cannot send.
     fn act(&mut self, client: u32, now: Micros) -> Result<()> {
-        let ping_every = self.ping_every;
-        let this = self.client_mut(client);
-        let read_due = this.read_due;
-        if now >= this.ping_due {
-            let due = this.ping_due;
-            let was_pinged = this.pinged.replace(due).is_some();
-            if was_pinged && read_due == NEVER {
-                bail!("no PINGRESP within a heartbeat");
-            }
-            this.ping_due = due.saturating_add(ping_every);
-            self.stats.time(Latency::Send, due, now);
-            self.out.extend(packet::PINGREQ);
+        if now >= self.client_mut(client).ping_due {
+            self.ping(client, now)?;
         }
-        if now >= read_due {
+        if now >= self.client_mut(client).read_due {
             self.client_mut(client).read_due = now + SLOW_READ_INTERVAL;
             self.serve(client, EventFlags::IN)?;
         }

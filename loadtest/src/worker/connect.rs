@@ -10,18 +10,16 @@ use rustix::{
 use super::{
     activity::{Leave, take_id},
     clients::{Clients, Phase},
-    clock::{Micros, NEVER, SECOND, now},
+    clock::{Micros, NEVER, now},
     packet::{self, Connect},
-    socket,
+    session, socket,
     wheel::TICK,
 };
 use crate::{
     assignment::Assignment,
-    backoff,
     measure::{Count, Latency},
+    shape::RetryPolicy,
 };
-
-pub(super) const CONNECT_TIMEOUT: Micros = 30 * SECOND;
 
 impl Clients {
     pub(super) fn dial(&mut self, client: u32) -> Result<()> {
@@ -50,7 +48,10 @@ impl Clients {
         epoll::add(&self.epoll, &socket, data, EventFlags::OUT)?;
         this.interest = EventFlags::OUT;
         this.socket = Some(socket);
-        (this.phase, this.at) = (Phase::Dialing, now + CONNECT_TIMEOUT);
+        this.phase = Phase::Dialing;
+        this.dialed = now;
+        this.waiting_since = self.lag.active_time(now);
+        this.at = now + self.assignment.shape.connection.timeout.micros();
         if !this.was_ready {
             self.pace.began();
         }
@@ -76,9 +77,12 @@ impl Clients {
         self.names.write(client, &mut id);
         let keep_alive = self.assignment.shape.keep_alive.duration().as_secs();
         let will = self.activities.iter().find_map(|one| one.will(client));
+        let will =
+            will.or_else(|| session::will(&self.assignment.shape.session, &self.names, client));
         let will = will.as_ref();
         let connect = Connect {
             client_id: &id,
+            is_persistent: self.assignment.is_persistent(client),
             keep_alive_seconds: keep_alive as u16,
             will: will.map(|will| (will.topic.as_str(), will.payload.as_slice())),
             username: self.assignment.server.username.as_deref(),
@@ -101,6 +105,7 @@ impl Clients {
         }
         let mut filters = Vec::new();
         if !self.is_http(client) {
+            filters = session::filters(&self.assignment.shape.session, &self.names, client);
             for activity in &self.activities {
                 activity.filters(client, &self.names, &mut filters);
             }
@@ -133,7 +138,7 @@ impl Clients {
         if is_http {
             this.ping_due = NEVER;
         }
-        let (since, dialed) = (this.since, this.at - CONNECT_TIMEOUT);
+        let (since, dialed) = (this.since, this.dialed);
         if !this.was_ready {
             self.pace.ended(dialed, now, true);
         }
@@ -192,7 +197,7 @@ impl Clients {
         this.read_due = NEVER;
         let phase = std::mem::replace(&mut this.phase, Phase::Disconnected);
         if phase.is_connecting() && !this.was_ready {
-            let dialed = this.at - CONNECT_TIMEOUT;
+            let dialed = this.dialed;
             self.pace.ended(dialed, now(), false);
         }
         let was_ready = phase == Phase::Ready;
@@ -221,9 +226,15 @@ impl Clients {
         };
         self.stats.count(what);
         self.stats.fail(error);
-        let this = self.client_mut(client);
-        let pause = backoff::jittered_delay(this.failures);
-        this.at = now + pause.as_micros() as Micros;
+
+        let connection = &self.assignment.shape.connection;
+        let this = &mut self.table[client as usize];
+        if connection.retry == RetryPolicy::Never && client != self.names.checker() {
+            this.at = NEVER;
+            self.abandoned += 1;
+        } else {
+            this.at = now + connection.retry_pause(this.failures).micros();
+        }
         this.failures += 1;
     }
 }

@@ -134,7 +134,11 @@ impl Desired {
             self.mark_applied(turn.client, turn);
             return true;
         }
-        is_marked(REPORT) || is_marked(CHANGE)
+        let is_ours = is_marked(REPORT) || is_marked(CHANGE);
+        if is_ours && message.topic.ends_with("/shadow/update/rejected") {
+            turn.stats.count(Count::UpdatesRejected);
+        }
+        is_ours
     }
 
     fn on_topic_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {

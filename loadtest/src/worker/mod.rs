@@ -17,19 +17,23 @@
 mod activities;
 mod activity;
 mod broadcast;
+mod burst;
 mod churn;
 mod clients;
 mod clock;
 mod connect;
 mod connect_window;
+mod delay;
 mod desired;
 pub(crate) mod http;
+mod lag;
 mod names;
 mod packet;
 mod pending;
 mod receive;
 mod reports;
 mod sequence;
+mod session;
 mod shadow;
 mod silence;
 mod socket;
@@ -38,6 +42,7 @@ mod stats;
 mod streams;
 mod telemetry;
 mod tickets;
+mod timeouts;
 mod wheel;
 
 use std::{
@@ -56,7 +61,11 @@ use rustix::{
 };
 use umbel_testbed::usage;
 
-use self::{clients::Clients, clock::SECOND};
+use self::{
+    clients::Clients,
+    clock::SECOND,
+    lag::{ActiveTime, SLEEP_MAX},
+};
 pub(crate) use self::{
     clock::{Micros, now},
     socket::CLIENTS_PER_ADDRESS,
@@ -75,6 +84,8 @@ const EVENTS: usize = 1024;
 const SAMPLE_INTERVAL: Micros = SECOND / 4;
 /// Poll interval while in-flight messages drain.
 const DRAIN_POLL_INTERVAL: Micros = 20_000;
+/// Longest extension of the drain for the worker's lag. The coordinator waits twice as long.
+const DRAIN_EXTENSION_MAX: Micros = 15 * SECOND;
 
 /// Runs until the finish command, or until standard input closes.
 pub(crate) fn run() -> Result<()> {
@@ -101,6 +112,7 @@ pub(crate) fn run() -> Result<()> {
         events: Vec::with_capacity(EVENTS),
         sample_due: now() + SECOND,
         drained_by: None,
+        drain_start: ActiveTime::default(),
         resident,
         is_crowded,
     }
@@ -112,8 +124,9 @@ struct Worker {
     orders: CommandReader,
     events: Vec<epoll::Event>,
     sample_due: Micros,
-    /// Drain deadline, set by the finish command.
+    /// Latest end of the drain, set by the finish command.
     drained_by: Option<Micros>,
+    drain_start: ActiveTime,
     /// Memory before there were clients.
     resident: u64,
     /// See [`scheduling`].
@@ -150,6 +163,9 @@ impl Worker {
                 return self.send_sample(true);
             }
             self.wait(is_behind)?;
+            if !is_behind && self.events.len() < EVENTS {
+                self.clients.lag.catch_up(clock::now());
+            }
             self.handle_commands()?;
         }
     }
@@ -169,7 +185,9 @@ impl Worker {
         if self.drained_by.is_some() {
             until = until.min(now() + DRAIN_POLL_INTERVAL);
         }
-        self.poll(Duration::from_micros(until.saturating_sub(now())))
+        self.poll(Duration::from_micros(
+            until.saturating_sub(now()).min(SLEEP_MAX),
+        ))
     }
 
     fn poll(&mut self, timeout: Duration) -> Result<()> {
@@ -203,7 +221,8 @@ impl Worker {
                 WorkerCommand::Finish(at) => {
                     self.clients.finish(at);
                     self.clients.stop_connecting();
-                    self.drained_by = Some(at + self.clients.drain());
+                    self.drained_by = Some(at + self.clients.drain() + DRAIN_EXTENSION_MAX);
+                    self.drain_start = self.clients.lag.active_time(now());
                 },
             }
         }
@@ -211,8 +230,10 @@ impl Worker {
     }
 
     fn is_drained(&self, now: Micros) -> bool {
+        let active_time = self.clients.lag.active_time(now);
+        let remaining = active_time.remaining(self.drain_start, self.clients.drain());
         self.drained_by
-            .is_some_and(|by| now >= by || self.clients.is_drained())
+            .is_some_and(|by| now >= by || remaining.is_none() || self.clients.is_drained())
     }
 
     fn send_sample(&mut self, is_last: bool) -> Result<()> {

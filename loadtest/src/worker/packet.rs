@@ -97,6 +97,7 @@ fn message(kind: u8, body: &[u8]) -> Result<Message<'_>> {
 /// Fields of a CONNECT packet.
 pub(super) struct Connect<'a> {
     pub(super) client_id: &'a str,
+    pub(super) is_persistent: bool,
     pub(super) keep_alive_seconds: u16,
     /// Topic and payload of the will, if there is one.
     pub(super) will: Option<(&'a str, &'a [u8])>,
@@ -118,7 +119,7 @@ impl Connect<'_> {
         let length: usize = parts.iter().flatten().map(|part| 2 + part.len()).sum();
         header(out, 0x10, 10 + length);
         text(out, "MQTT");
-        let clean_session = 0x02;
+        let clean_session = u8::from(!self.is_persistent) << 1;
         // A will has QoS 1.
         let will = if self.will.is_some() { 0x0c } else { 0 };
         let username = u8::from(self.username.is_some()) << 7;
@@ -205,6 +206,7 @@ mod tests {
         let mut out = Vec::new();
         let connect = Connect {
             client_id: "lamp",
+            is_persistent: false,
             keep_alive_seconds: 60,
             will: Some(("gone", b"lamp")),
             username: Some("user"),

@@ -116,6 +116,7 @@ impl Clients {
             post: http.filter(|_| client != self.names.checker()),
             client,
             now,
+            active_time: self.lag.active_time(now),
             names: &self.names,
             stats: &mut self.stats,
             out: &mut self.out,

@@ -3,11 +3,12 @@
 //! An update that becomes due in the meantime waits, and its latency counts from its scheduled
 //! time.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use super::{
     activity::{Activity, ClientContext},
     clock::{Micros, NEVER, SECOND},
+    lag::ActiveTime,
     names::Names,
     packet::Message,
     pending::PendingAck,
@@ -20,7 +21,7 @@ use crate::{
     shape,
 };
 
-const TOPIC: &str = "$aws/things/{device}/shadow/update";
+pub(super) const TOPIC: &str = "$aws/things/{device}/shadow/update";
 /// Time after which a device abandons an unanswered update.
 const RESPONSE_TIMEOUT: Micros = 30 * SECOND;
 
@@ -41,7 +42,9 @@ struct Device {
     /// Scheduled time of the in-flight update, or `NEVER`.
     asked: Micros,
     /// Actual send time of the in-flight update.
-    sent: Micros,
+    sent: ActiveTime,
+    /// Earliest timeout of the in-flight update.
+    deadline: Micros,
     number: u32,
 }
 
@@ -50,7 +53,8 @@ impl Shadow {
         let device = Device {
             due: NEVER,
             asked: NEVER,
-            sent: 0,
+            sent: ActiveTime::default(),
+            deadline: NEVER,
             number: 0,
         };
         Self {
@@ -89,7 +93,7 @@ impl Activity for Shadow {
             return NEVER;
         };
         if device.asked != NEVER {
-            return device.sent + RESPONSE_TIMEOUT;
+            return device.deadline;
         }
         if device.due < self.finish {
             device.due
@@ -101,21 +105,21 @@ impl Activity for Shadow {
     fn act(&mut self, turn: &mut ClientContext<'_>) {
         let device = &mut self.devices[turn.client as usize];
         if device.asked != NEVER {
+            if let Some(remaining) = turn.active_time.remaining(device.sent, RESPONSE_TIMEOUT) {
+                device.deadline = turn.now + remaining;
+                return;
+            }
             turn.stats.count(Count::Unanswered);
             device.asked = NEVER;
             return;
         }
         device.number += 1;
-        (device.asked, device.sent) = (device.due, turn.now);
+        device.asked = device.due;
+        device.sent = turn.active_time;
+        device.deadline = turn.now + RESPONSE_TIMEOUT;
         device.due += self.settings.every.micros();
         let (asked, number) = (device.asked, device.number);
-        self.payload.clear();
-        write!(
-            self.payload,
-            r#"{{"state":{{"reported":{{"count":{number},"filling":"{}"}}}},"clientToken":"{number}"}}"#,
-            self.filling
-        )
-        .expect("writing to a String cannot fail");
+        write_update(&mut self.payload, number, &self.filling, number);
         turn.names.fill(TOPIC, turn.client, &mut self.topic);
         let promise = PendingAck {
             activity: self.index,
@@ -184,6 +188,16 @@ impl Activity for Shadow {
             );
         }
     }
+}
+
+/// Replaces `payload` with an update of the reported state.
+pub(super) fn write_update(payload: &mut String, number: u32, filling: &str, token: impl Display) {
+    payload.clear();
+    write!(
+        payload,
+        r#"{{"state":{{"reported":{{"count":{number},"filling":"{filling}"}}}},"clientToken":"{token}"}}"#
+    )
+    .expect("writing to a String cannot fail");
 }
 
 /// Extracts the numeric client token from a response.

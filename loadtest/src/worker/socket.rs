@@ -13,7 +13,7 @@ use rustix::{
     },
 };
 
-/// Low enough to leave free ports while closed connections are in `TIME_WAIT`.
+/// Connections to budget for one source address, including closed ones in `TIME_WAIT`.
 pub(crate) const CLIENTS_PER_ADDRESS: u32 = 4096;
 /// Receive buffer size of a slow reader.
 const SLOW_BUFFER: usize = 2048;
@@ -23,7 +23,9 @@ const ADDRESSES: u32 = 250;
 /// Returns a client's source address in 127.0.0.0/8. For remote servers, the system chooses the
 /// address instead.
 pub(super) fn source(run: u32, worker: u32, client: u32, attempt: u32) -> Ipv4Addr {
-    let nth = (client / CLIENTS_PER_ADDRESS + attempt * 5) % ADDRESSES;
+    // Devices that connect together use different addresses, as in a real fleet. Otherwise slow
+    // devices would reach the server's limit of half-open connections per address.
+    let nth = (client + attempt * 5) % ADDRESSES;
     let byte = |value: u32| u8::try_from(value % 256).unwrap_or_default();
     // Avoid 127.0.x.x, so that other users of 127.0.0.1 keep their ports.
     Ipv4Addr::new(127, 1 + byte(run) % 255, byte(worker), 1 + byte(nth))

@@ -17,6 +17,8 @@ use rustix::{
 };
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, pki_types::ServerName};
 
+use super::{clock::Micros, delay::DelayQueue};
+
 /// Maximum bytes per read.
 pub(super) const READ_MAX: usize = 64 << 10;
 /// Unsent bytes at which the connection fails.
@@ -33,18 +35,20 @@ pub(super) struct Streams {
     held: HashMap<u32, Box<[u8]>>,
     /// Bytes that the socket has not accepted yet, by client.
     unsent: HashMap<u32, Vec<u8>>,
+    pub(super) delayed: DelayQueue,
     /// Scratch buffer for TLS ciphertext.
     sealed: Vec<u8>,
 }
 
 impl Streams {
-    pub(super) fn new(clients: usize, secure: Option<Secure>) -> Self {
+    pub(super) fn new(clients: usize, secure: Option<Secure>, delayed: DelayQueue) -> Self {
         let sessions = if secure.is_some() { clients } else { 0 };
         Self {
             secure,
             sessions: std::iter::repeat_with(|| None).take(sessions).collect(),
             held: HashMap::new(),
             unsent: HashMap::new(),
+            delayed,
             sealed: Vec::with_capacity(READ_MAX),
         }
     }
@@ -64,6 +68,7 @@ impl Streams {
     pub(super) fn close(&mut self, client: u32) {
         self.held.remove(&client);
         self.unsent.remove(&client);
+        self.delayed.clear(client);
         if let Some(session) = self.sessions.get_mut(client as usize) {
             *session = None;
         }
@@ -94,6 +99,7 @@ impl Streams {
     /// Sends what can be sent, and keeps the rest. With TLS the bytes may wait for the handshake.
     pub(super) fn write(&mut self, client: u32, socket: &OwnedFd, bytes: &[u8]) -> Result<()> {
         let Some(Some(session)) = self.sessions.get_mut(client as usize) else {
+            let bytes = self.delayed.pass(client, bytes);
             return push(&mut self.unsent, client, socket, bytes);
         };
         session.writer().write_all(bytes)?;
@@ -101,7 +107,16 @@ impl Streams {
         while session.wants_write() {
             session.write_tls(&mut self.sealed)?;
         }
-        push(&mut self.unsent, client, socket, &self.sealed)
+        let bytes = self.delayed.pass(client, &self.sealed);
+        push(&mut self.unsent, client, socket, bytes)
+    }
+
+    /// Sends the delayed output that is due at `now`.
+    pub(super) fn release(&mut self, client: u32, socket: &OwnedFd, now: Micros) -> Result<()> {
+        while let Some(bytes) = self.delayed.pop(client, now) {
+            push(&mut self.unsent, client, socket, &bytes)?;
+        }
+        Ok(())
     }
 
     /// Reads up to `max` bytes and appends them to the client's partial packet.

@@ -91,6 +91,7 @@ fn an_interrupted_run_reports_partial_results_as_incomplete() {
     assert_eq!(findings[0]["what"], "the run", "{findings:#}");
     assert_eq!(findings[0]["kept"], false, "{findings:#}");
     assert_eq!(report["phases"][0]["name"], "hold", "{report:#}");
+    assert!(report["causes"]["closed"].is_object(), "{report:#}");
     assert_eq!(report["connected"], 100, "{report:#}");
 }
 
@@ -109,6 +110,7 @@ fn a_fleet_over_mutual_tls_has_every_acknowledged_report_in_history() {
         .unwrap();
     let report = std::fs::read(report).unwrap_or_else(|_| panic!("{output:?}"));
     let report: Value = serde_json::from_slice(&report).unwrap();
+    assert!(report["causes"]["closed"].is_object(), "{report:#}");
     let mut findings = report["findings"].as_array().unwrap().iter();
     assert!(
         findings.any(|one| one["what"] == "reports in history" && one["kept"] == true),

@@ -10,6 +10,7 @@
     reason = "the stub ignores packets that no client sends"
 )]
 
+mod devices;
 mod shapes;
 mod stub;
 
@@ -54,7 +55,8 @@ fn run_shape_with(
     // Keep the drain short, because a run with lost messages waits for all of it.
     let has_own = shape.contains("drain = ");
     let drain = if has_own { "" } else { "drain = \"1s\"" };
-    fs::write(&file, format!("{drain}\n{shape}")).unwrap();
+    // A busy test machine must not make the run invalid.
+    fs::write(&file, format!("lag_max = \"1h\"\n{drain}\n{shape}")).unwrap();
     let program = Command::new(env!("CARGO_BIN_EXE_umbel-loadtest"))
         .arg("run")
         .arg(&file)

@@ -1,6 +1,6 @@
 //! Tests each fleet behavior against a faulty broker.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{path::Path, sync::Arc, thread, time::Duration};
 
 use rcgen::{CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio_rustls::{
@@ -272,14 +272,12 @@ fn heartbeats_without_a_topic_are_posted_for_each_device_and_answered() {
     assert_eq!(count(&report, "lost"), 0, "{report:#}");
 }
 
-#[test]
-fn devices_resume_their_own_tls_sessions_only_if_enabled() {
-    let folder = tempfile::tempdir().unwrap();
-    let ca = folder.path().join("ca.pem");
+/// Creates the TLS settings of a server, and writes its CA certificate to `ca`.
+pub(super) fn tls_acceptor(ca: &Path) -> TlsAcceptor {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    std::fs::write(&ca, issuer.pem()).unwrap();
+    std::fs::write(ca, issuer.pem()).unwrap();
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap();
@@ -291,7 +289,14 @@ fn devices_resume_their_own_tls_sessions_only_if_enabled() {
         .with_no_client_auth()
         .with_single_cert(vec![certificate.der().clone()], key)
         .unwrap();
-    let acceptor = TlsAcceptor::from(Arc::new(config));
+    TlsAcceptor::from(Arc::new(config))
+}
+
+#[test]
+fn devices_resume_their_own_tls_sessions_only_if_enabled() {
+    let folder = tempfile::tempdir().unwrap();
+    let ca = folder.path().join("ca.pem");
+    let acceptor = tls_acceptor(&ca);
 
     for resume in [true, false] {
         let stub = Stub::start_with(Fault::None, Some(acceptor.clone()));

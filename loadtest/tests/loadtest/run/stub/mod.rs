@@ -18,7 +18,8 @@ use bytes::BytesMut;
 use rumqttc::mqttbytes::{
     QoS, matches,
     v4::{
-        ConnAck, ConnectReturnCode, Packet, PingResp, PubAck, Publish, SubAck, SubscribeReasonCode,
+        ConnAck, Connect, ConnectReturnCode, Packet, PingResp, PubAck, Publish, SubAck,
+        SubscribeReasonCode,
     },
 };
 use tokio::{
@@ -67,7 +68,7 @@ struct Shared {
     /// Number of messages with an injected fault.
     wrong: AtomicU64,
     messages: AtomicU64,
-    connects: AtomicU64,
+    connects: Mutex<Vec<Connect>>,
     accepted: AtomicU64,
     /// Peak queue length of any client.
     behind: AtomicUsize,
@@ -100,7 +101,7 @@ impl Stub {
             fault,
             wrong: AtomicU64::new(0),
             messages: AtomicU64::new(0),
-            connects: AtomicU64::new(0),
+            connects: Mutex::default(),
             accepted: AtomicU64::new(0),
             behind: AtomicUsize::new(0),
             is_still: AtomicBool::new(false),
@@ -152,7 +153,20 @@ impl Stub {
 
     /// Returns the number of CONNECT packets.
     pub(crate) fn connects(&self) -> u64 {
-        self.shared.connects.load(Ordering::Relaxed)
+        self.shared.connects.lock().unwrap().len() as u64
+    }
+
+    pub(crate) fn connect_packets(&self) -> Vec<Connect> {
+        self.shared.connects.lock().unwrap().clone()
+    }
+
+    /// Returns the filters of all subscriptions.
+    pub(crate) fn filters(&self) -> Vec<String> {
+        let subscribers = self.shared.subscribers.lock().unwrap();
+        subscribers
+            .iter()
+            .map(|(filter, _)| filter.clone())
+            .collect()
     }
 
     /// Returns the number of accepted TCP connections.
@@ -205,8 +219,8 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Send + 'static, shared: Arc
                 if shared.fault == Fault::Hasty {
                     patience = patience * 2 / 3;
                 }
-                will = connect.last_will;
-                shared.connects.fetch_add(1, Ordering::Relaxed);
+                will.clone_from(&connect.last_will);
+                shared.connects.lock().unwrap().push(connect);
                 let code = match shared.fault {
                     Fault::Refuses => ConnectReturnCode::NotAuthorized,
                     _ => ConnectReturnCode::Success,

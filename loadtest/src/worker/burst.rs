@@ -1,0 +1,154 @@
+//! Open-loop shadow updates: devices keep their schedule, however slowly the server responds.
+//!
+//! The client token carries the scheduled time, so an update in flight needs no state. The shadow
+//! activity subscribes to the responses.
+
+use super::{
+    activity::{Activity, ClientContext},
+    clock::{Micros, NEVER},
+    names::Names,
+    packet::Message,
+    pending::PendingAck,
+    shadow::{TOPIC, write_update},
+    stats::Stats,
+    wheel::first_due,
+};
+use crate::{
+    assignment::Assignment,
+    measure::{Count, Latency},
+    shape,
+};
+
+const TOKEN_PREFIX: &str = "burst-";
+
+pub(super) struct Burst {
+    settings: shape::Burst,
+    index: u8,
+    /// Scheduled time of each device's next update.
+    due: Vec<Micros>,
+    end: Micros,
+    sent: u32,
+    /// Updates that got a response or lost their connection.
+    settled: u32,
+    topic: String,
+    payload: String,
+    filling: String,
+}
+
+impl Burst {
+    pub(super) fn new(settings: shape::Burst, index: u8, assignment: &Assignment) -> Self {
+        let shadow = assignment.shape.shadow.as_ref();
+        Self {
+            settings,
+            index,
+            due: vec![NEVER; assignment.devices() as usize],
+            end: NEVER,
+            sent: 0,
+            settled: 0,
+            topic: String::new(),
+            payload: String::new(),
+            filling: "x".repeat(shadow.map_or(0, |shadow| shadow.bytes)),
+        }
+    }
+
+    /// Counts the updates from `due` until the end of the burst as overdue.
+    fn skip(&self, due: Micros, stats: &mut Stats) {
+        let rest = self.end.saturating_sub(due);
+        stats.add(Count::Overdue, rest.div_ceil(self.settings.every.micros()));
+    }
+}
+
+impl Activity for Burst {
+    fn begin(&mut self, at: Micros, assignment: &Assignment) {
+        let start = at + self.settings.after.micros();
+        self.end = start + self.settings.duration.micros();
+        for (device, due) in (0..).zip(&mut self.due) {
+            if assignment.is_steady(device) {
+                *due = first_due(start, self.settings.every.micros());
+            }
+        }
+    }
+
+    fn finish(&mut self, at: Micros) {
+        self.end = self.end.min(at);
+    }
+
+    fn needs_checker(&self) -> bool {
+        false
+    }
+
+    fn due(&self, client: u32) -> Micros {
+        let due = self.due.get(client as usize).copied();
+        due.filter(|due| *due < self.end).unwrap_or(NEVER)
+    }
+
+    fn act(&mut self, turn: &mut ClientContext<'_>) {
+        let device = turn.client as usize;
+        let due = self.due[device];
+        if turn.now > self.end {
+            // Sending the backlog would prolong the burst.
+            self.due[device] = NEVER;
+            return self.skip(due, turn.stats);
+        }
+
+        self.due[device] += self.settings.every.micros();
+        self.sent += 1;
+        write_update(
+            &mut self.payload,
+            self.sent,
+            &self.filling,
+            format_args!("{TOKEN_PREFIX}{due}"),
+        );
+        turn.names.fill(TOPIC, turn.client, &mut self.topic);
+        let pending = PendingAck {
+            activity: self.index,
+            number: self.sent,
+            due,
+        };
+        turn.publish(&self.topic, 1, self.payload.as_bytes(), pending);
+    }
+
+    fn filters(&self, _client: u32, _names: &Names, _filters: &mut Vec<String>) {}
+
+    fn on_message(&mut self, message: &Message<'_>, turn: &mut ClientContext<'_>) -> bool {
+        let Some(due) = scheduled_time(message.payload) else {
+            return false;
+        };
+        if message.topic.ends_with("/accepted") {
+            self.settled += 1;
+            turn.stats.count(Count::UpdatesAccepted);
+            turn.stats.time(Latency::Update, due, turn.now);
+        } else if message.topic.ends_with("/rejected") {
+            self.settled += 1;
+            turn.stats.count(Count::UpdatesRejected);
+        }
+        true
+    }
+
+    fn on_connect(&mut self, _client: u32) {}
+
+    fn on_unacknowledged(&mut self, _client: u32, _pending: PendingAck) {
+        self.settled += 1;
+    }
+
+    fn is_drained(&self) -> bool {
+        self.settled >= self.sent
+    }
+
+    fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
+        stats.add(
+            Count::Unanswered,
+            self.sent.saturating_sub(self.settled).into(),
+        );
+        for due in &self.due {
+            self.skip(*due, stats);
+        }
+    }
+}
+
+fn scheduled_time(response: &[u8]) -> Option<Micros> {
+    let (_, token) = std::str::from_utf8(response)
+        .ok()?
+        .rsplit_once(TOKEN_PREFIX)?;
+    token.split_once('"')?.0.parse().ok()
+}

@@ -1,0 +1,66 @@
+//! Timeouts of connection attempts and pings.
+//!
+//! A timeout excludes the worker's own lag, and the worker reads the socket before it fails.
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::event::epoll::EventFlags;
+
+use super::{
+    clients::{Clients, Phase},
+    clock::{Micros, NEVER},
+    packet,
+};
+use crate::measure::Latency;
+
+impl Clients {
+    /// Fails an attempt that has reached its deadline, or extends it by the worker's lag.
+    pub(super) fn expire_attempt(&mut self, client: u32, now: Micros) -> Result<()> {
+        let timeout = self.assignment.shape.connection.timeout;
+        if let Some(deadline) = self.deadline(client, timeout.micros(), now) {
+            self.client_mut(client).at = deadline;
+            return Ok(());
+        }
+        if self.client_mut(client).phase != Phase::Dialing {
+            self.serve(client, EventFlags::IN)?;
+        }
+        ensure!(
+            self.client_mut(client).phase == Phase::Ready,
+            "no answer within {} s",
+            timeout.duration().as_secs_f64()
+        );
+        Ok(())
+    }
+
+    /// Sends a due PINGREQ, unless the previous one is unanswered.
+    pub(super) fn ping(&mut self, client: u32, now: Micros) -> Result<()> {
+        let every = self.ping_every;
+        let this = self.client_mut(client);
+        if this.pinged.is_some() && this.read_due == NEVER {
+            self.serve(client, EventFlags::IN)?;
+            if self.client_mut(client).pinged.is_some() {
+                let delay = self.assignment.shape.connection.delay.micros();
+                let deadline = self.deadline(client, every.saturating_add(delay), now);
+                self.client_mut(client).ping_due =
+                    deadline.context("no PINGRESP within a heartbeat")?;
+                return Ok(());
+            }
+        }
+
+        let this = &mut self.table[client as usize];
+        let due = this.ping_due;
+        this.pinged = Some(due);
+        this.waiting_since = self.lag.active_time(now);
+        // Skip missed pings, but keep the offset that spreads the fleet over the interval.
+        this.ping_due = now.saturating_add(every - (now - due) % every);
+        self.stats.time(Latency::Send, due, now);
+        self.out.extend(packet::PINGREQ);
+        Ok(())
+    }
+
+    /// Returns the end of a client's wait for the server, or `None` if it has passed.
+    fn deadline(&self, client: u32, timeout: Micros, now: Micros) -> Option<Micros> {
+        let start = self.table[client as usize].waiting_since;
+        let remaining = self.lag.active_time(now).remaining(start, timeout)?;
+        Some(now.saturating_add(remaining))
+    }
+}
