@@ -5,6 +5,7 @@
 //! - `compare` gives Umbel and other brokers the same work in one run, because only ratios are
 //!   meaningful on a shared machine.
 //! - `million` starts a cluster for a million devices and kills some of its nodes.
+//! - `overload` offers nodes more than their capacity, and checks that they keep working.
 //! - `cluster` measures three nodes, against a single node where the ratio matters.
 //! - `enrol` measures certificate provisioning.
 //! - `ingest` measures the cost of each stage of a report.
@@ -35,6 +36,7 @@ mod interrupt;
 mod limits;
 mod measure;
 mod million;
+mod overload;
 mod payloads;
 mod programs;
 mod run;
@@ -77,6 +79,8 @@ enum Command {
     Million(Box<million::MillionArgs>),
     /// Measure the cost per device of a fleet that uses mutual TLS and stores telemetry.
     Fleet(Box<million::fleet::FleetArgs>),
+    /// Start nodes, measure their capacity, and check how they handle slow devices, overload and a restart.
+    Overload(Box<overload::OverloadArgs>),
     /// Start a node and measure how fast it issues certificates to new devices.
     Enrol(enrol::EnrolArgs),
     /// Simulate face-recognition boxes against `umbel dev`: heartbeats, enrollment sync, and events with pictures.
@@ -108,6 +112,7 @@ fn main() -> Result<ExitCode> {
             Command::Run(args) => return run::run(*args).await,
             Command::Million(args) => return million::run(*args).await,
             Command::Fleet(args) => return million::fleet::run(*args).await,
+            Command::Overload(args) => return until_interrupted(overload::run(*args)).await,
             Command::Compare(args) => return until_interrupted(compare::run(*args)).await,
             Command::Cameras(args) => until_interrupted(cameras::run(*args)).await?,
             Command::Enrol(args) => until_interrupted(enrol::run(args)).await?,

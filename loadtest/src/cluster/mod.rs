@@ -92,12 +92,16 @@ impl WorkDir {
         }
     }
 
+    pub(crate) fn path(&self) -> &Path {
+        match self {
+            Self::Named(folder) => folder,
+            Self::Temporary(folder) => folder.path(),
+        }
+    }
+
     /// Creates a subdirectory.
     pub(crate) fn subdir(&self, name: &str) -> Result<PathBuf> {
-        let folder = match self {
-            Self::Named(folder) => folder.join(name),
-            Self::Temporary(folder) => folder.path().join(name),
-        };
+        let folder = self.path().join(name);
         fs::create_dir(&folder).with_context(|| folder.display().to_string())?;
         Ok(folder)
     }

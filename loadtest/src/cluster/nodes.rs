@@ -12,7 +12,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use tokio::{task::yield_now, time::sleep};
 use umbel_testbed::{
-    ClusterNode, Launcher, Process, Usage, http, is_cluster_healthy, link_address, usage,
+    ClusterNode, Launcher, Process, Usage, free_addresses, http, is_cluster_healthy, link_address,
+    single_node_config, usage,
 };
 
 use crate::{client::Target, scheduling};
@@ -23,6 +24,9 @@ const STARTUP_TIMEOUT: Duration = Duration::from_mins(3);
 const BALANCE_TIMEOUT: Duration = Duration::from_mins(1);
 const JOIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Completes the base configuration of a node.
+type Configure<'a> = &'a dyn Fn(String) -> Result<String>;
 
 /// Cluster topology and settings.
 pub(crate) struct Plan<'a> {
@@ -37,7 +41,7 @@ pub(crate) struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn launcher(&self, n: usize, links: &[String], settings: &str) -> Result<Launcher> {
+    fn launcher(&self, n: usize, links: &[String], configure: Configure<'_>) -> Result<Launcher> {
         let folder = self.folder.join(format!("node-{n}"));
         fs::create_dir(&folder)?;
         let link = links.get(n).context("no such node")?;
@@ -56,7 +60,7 @@ impl Plan<'_> {
         } else {
             "roles = [\"gateway\"]\n"
         };
-        let launcher = Launcher::new(self.umbel, &folder, &(config.config() + roles + settings))?;
+        let launcher = Launcher::new(self.umbel, &folder, &configure(config.config() + roles)?)?;
         if !scheduling::is_oversubscribed(self.gateways) {
             return Ok(launcher);
         }
@@ -87,6 +91,33 @@ impl Nodes {
 
     /// Like `start`, with additional TOML settings.
     pub(crate) async fn start_with(plan: &Plan<'_>, settings: &str) -> Result<Self> {
+        Self::start_cluster(plan, &|base| Ok(base + settings)).await
+    }
+
+    /// Like `start_with`, with addresses that survive a restart. A single node runs standalone.
+    pub(crate) async fn start_on_fixed_ports(plan: &Plan<'_>, settings: &str) -> Result<Self> {
+        let configure = |base: String| {
+            let mut config = base + settings;
+            // HTTP, MQTT and MQTT over TLS.
+            for address in free_addresses::<3>()? {
+                config = config.replacen("127.0.0.1:0", &address.to_string(), 1);
+            }
+            Ok(config)
+        };
+        if plan.nodes > 1 {
+            return Self::start_cluster(plan, &configure).await;
+        }
+
+        let folder = plan.folder.join("node-0");
+        fs::create_dir(&folder)?;
+        let config = configure(single_node_config(&folder.join("data")))?;
+        Ok(Self {
+            nodes: vec![Launcher::new(plan.umbel, &folder, &config)?.start()?],
+            shards: plan.shards,
+        })
+    }
+
+    async fn start_cluster(plan: &Plan<'_>, configure: Configure<'_>) -> Result<Self> {
         let all = plan.nodes + plan.gateways;
         let links = (0..all).map(|_| link_address(None));
         let links: Vec<String> = links.collect();
@@ -95,7 +126,7 @@ impl Nodes {
             shards: plan.shards,
         };
         for n in 0..plan.nodes {
-            let launcher = plan.launcher(n, &links, settings)?;
+            let launcher = plan.launcher(n, &links, configure)?;
             match this.nodes.first().zip(links.first()) {
                 None => launcher.init()?,
                 Some((first, seed)) => {
@@ -107,7 +138,7 @@ impl Nodes {
             // Yield, so that a signal can cancel the startup.
             yield_now().await;
         }
-        this.add_gateways(plan, &links, settings).await?;
+        this.add_gateways(plan, &links, configure).await?;
         this.wait_healthy(plan.nodes)
             .await
             .with_context(|| format!("logs are in {}", plan.folder.display()))?;
@@ -120,10 +151,10 @@ impl Nodes {
         &mut self,
         plan: &Plan<'_>,
         links: &[String],
-        settings: &str,
+        configure: Configure<'_>,
     ) -> Result<()> {
         for n in plan.nodes..plan.nodes + plan.gateways {
-            let launcher = plan.launcher(n, links, settings)?;
+            let launcher = plan.launcher(n, links, configure)?;
             let token = launcher.token(self.node(0)?.at("http")?)?;
             let seed = links.first().context("no first node")?;
             let began = Instant::now();

@@ -8,9 +8,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use tempfile::TempDir;
 
-use crate::assignment::Tls;
+use crate::{assignment::Tls, cluster::WorkDir};
 
 /// Common name of the certificate that all devices share.
 const FLEET: &str = "fleet";
@@ -19,15 +18,18 @@ const SERVER_NAME: &str = "localhost";
 const OPEN_POLICY: &str =
     r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
 
-/// A CA with a server and a device certificate. Dropping it deletes the files.
+/// A CA with a server and a device certificate. Dropping it deletes temporary files.
 pub(crate) struct Certificates {
-    folder: TempDir,
+    folder: WorkDir,
 }
 
 impl Certificates {
     /// Creates the certificates with `umbel ca`.
     pub(crate) fn generate(umbel: &Path) -> Result<Self> {
-        let folder = tempfile::tempdir()?;
+        Self::generate_in(umbel, WorkDir::at(None)?)
+    }
+
+    pub(crate) fn generate_in(umbel: &Path, folder: WorkDir) -> Result<Self> {
         let at = folder.path().display().to_string();
         let steps: [&[&str]; 3] = [
             &["init"],

@@ -92,6 +92,14 @@ impl CauseMonitor {
         report.causes = scraper.causes.clone();
         Ok((report, seconds))
     }
+
+    /// Calls `restart`, which restarts all nodes, and keeps their counts up to that moment.
+    pub(crate) async fn across_restart<T>(&self, restart: impl FnOnce() -> T) -> T {
+        let mut scraper = self.0.lock().await;
+        scraper.scrape_required("before the restart").await;
+        scraper.previous.values_mut().for_each(Counters::clear);
+        restart()
+    }
 }
 
 #[derive(Default)]

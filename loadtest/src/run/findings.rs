@@ -54,7 +54,7 @@ impl Finding {
 }
 
 /// Renders the findings as a text table.
-pub(super) fn text(findings: &[Finding]) -> String {
+pub(crate) fn text(findings: &[Finding]) -> String {
     let width = |column: fn(&Finding) -> &str| {
         let widths = findings.iter().map(|one| column(one).chars().count());
         widths.max().unwrap_or_default().max("promised".len())

@@ -8,7 +8,7 @@ mod causes;
 mod chart;
 pub(crate) mod control;
 mod coordinator;
-mod findings;
+pub(crate) mod findings;
 mod html;
 mod outputs;
 mod phases;

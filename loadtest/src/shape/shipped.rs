@@ -28,4 +28,8 @@ shipped![
     "slow-readers",
     "mtls",
     "mtls-resumed",
+    "slow-devices",
+    "connect-flood",
+    "shadow-burst",
+    "mobile-fleet",
 ];

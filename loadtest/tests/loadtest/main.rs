@@ -6,4 +6,5 @@ mod enrol;
 mod fleet;
 mod ingest;
 mod million;
+mod overload;
 mod run;

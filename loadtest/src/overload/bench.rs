@@ -1,0 +1,239 @@
+//! Runs shapes against new nodes, measures capacity, and collects the results.
+
+use std::{
+    fs::File,
+    io::{LineWriter, Write},
+    net::Ipv4Addr,
+    path::{PathBuf, absolute},
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+
+use super::{OverloadArgs, rates, throttle::Throttle};
+use crate::{
+    assignment::Server,
+    cluster::{
+        WorkDir,
+        nodes::{Nodes, Plan},
+    },
+    compare::certificates::Certificates,
+    limits,
+    measure::Count,
+    programs,
+    run::{
+        CauseMonitor, Finding, LoadTest, Report, RunController, SecondStats, Stage, control_channel,
+    },
+    shape::{Shape, Span},
+};
+
+/// Most measurements in the search for a duty cycle. Capacity is only roughly proportional to it.
+const CALIBRATIONS_MAX: u32 = 4;
+/// Share of the highest usable capacity at which the search aims.
+const CALIBRATION_TARGET: f64 = 0.8;
+const DUTY_MIN: f64 = 0.01;
+/// Duration of a shape whose run a scenario ends.
+pub(super) const OPEN_ENDED: Span = Span::seconds(24 * 3600);
+
+pub(super) struct Bench<'a> {
+    pub(super) args: &'a OverloadArgs,
+    pub(super) findings: Vec<Finding>,
+    pub(super) reports: Vec<Report>,
+    pub(super) certificates: Certificates,
+    umbel: PathBuf,
+    folder: WorkDir,
+    runs: u32,
+}
+
+/// Operations per second of nodes that run for the share `duty` of the time.
+#[derive(Clone, Copy)]
+pub(super) struct Capacity {
+    pub(super) rate: f64,
+    pub(super) duty: f64,
+}
+
+/// A scenario's access to a running test.
+pub(super) struct RunContext<'a> {
+    pub(super) controller: RunController,
+    pub(super) nodes: &'a mut Nodes,
+    pub(super) plan: &'a Plan<'a>,
+    pub(super) monitor: &'a CauseMonitor,
+}
+
+impl<'a> Bench<'a> {
+    pub(super) fn new(args: &'a OverloadArgs) -> Result<Self> {
+        limits::raise_files()?;
+        let umbel = programs::sibling_program("umbel", args.umbel.as_deref())?;
+        let folder = args.folder.as_ref().map(absolute).transpose()?;
+        let folder = WorkDir::at(folder.as_deref())?;
+        let credentials = WorkDir::Named(folder.subdir("credentials")?);
+        Ok(Self {
+            args,
+            findings: Vec::new(),
+            reports: Vec::new(),
+            certificates: Certificates::generate_in(&umbel, credentials)?,
+            umbel,
+            folder,
+            runs: 0,
+        })
+    }
+
+    /// Runs a shape until `script` returns. The nodes are new, so no run inherits a backlog.
+    pub(super) async fn run(
+        &mut self,
+        shape: &Shape,
+        default_nodes: u8,
+        script: impl AsyncFnOnce(RunContext<'_>) -> Result<()>,
+    ) -> Result<(Report, Vec<SecondStats>)> {
+        shape.check()?;
+        self.runs += 1;
+        let plan = Plan {
+            umbel: &self.umbel,
+            folder: &self.folder.subdir(&format!("run-{}", self.runs))?,
+            nodes: self.args.nodes.unwrap_or(default_nodes).into(),
+            gateways: 0,
+            shards: self.args.shards,
+            huge_pages: false,
+        };
+        let (listener, settings) = if shape.tls.required {
+            (
+                "mqtts",
+                self.certificates
+                    .umbel_listener((Ipv4Addr::LOCALHOST, 0).into())?,
+            )
+        } else {
+            ("mqtt", String::new())
+        };
+        let mut nodes = Nodes::start_on_fixed_ports(&plan, &settings).await?;
+
+        let (controller, receiver) = control_channel();
+        let addresses = (0..nodes.count()).map(|n| nodes.listener(n, listener));
+        let test = LoadTest {
+            shape: Shape {
+                duration: OPEN_ENDED,
+                ..shape.clone()
+            },
+            server: Server {
+                addresses: addresses.collect::<Result<_>>()?,
+                http: None,
+                tls: shape.tls.required.then(|| self.certificates.device_tls()),
+                username: None,
+                password: None,
+            },
+            prefix: "load-".to_owned(),
+            pids: Vec::new(),
+            connect_within: Some(shape.ramp().duration() + self.args.timeout.duration()),
+            directed: Some(receiver),
+        };
+        let file = File::create(plan.folder.join("seconds.jsonl"))?;
+        let mut lines = Some(Box::new(LineWriter::new(file)) as Box<dyn Write + Send>);
+        let monitor = CauseMonitor::new(&nodes.apis()?);
+        let context = RunContext {
+            controller,
+            nodes: &mut nodes,
+            plan: &plan,
+            monitor: &monitor,
+        };
+        let (results, scripted) = tokio::join!(
+            Box::pin(monitor.run(test, &mut lines)),
+            Box::pin(script(context))
+        );
+        // A failed run also fails its script, so the run's error is the cause.
+        results.and_then(|results| scripted.map(|()| results))
+    }
+
+    /// Slows the nodes from the start of `stage`, and runs until it ends or `limit` has passed.
+    pub(super) async fn run_slowed(
+        &mut self,
+        shape: &Shape,
+        duty: f64,
+        stage: Stage,
+        limit: Duration,
+    ) -> Result<(Report, Vec<SecondStats>)> {
+        let script = async |context: RunContext<'_>| {
+            let mut controller = context.controller;
+            if stage != Stage::Connecting {
+                controller
+                    .wait_until(Duration::MAX, |second| second.stage == stage)
+                    .await?;
+            }
+            let _throttle = Throttle::start(context.nodes, duty);
+            controller
+                .wait_until(limit, |second| second.stage != stage)
+                .await?;
+            Ok(())
+        };
+        self.run(shape, 1, script).await
+    }
+
+    /// Measures the connects or the shadow updates per second of a closed-loop shape, and slows the
+    /// nodes until that rate is at most `rate_max`.
+    pub(super) async fn capacity(&mut self, probe: &Shape, rate_max: f64) -> Result<Capacity> {
+        let stage = if probe.shadow.is_some() {
+            Stage::Measuring
+        } else {
+            Stage::Connecting
+        };
+        let limit = Duration::from_secs((self.args.seconds / 2 + 1).into());
+        let mut duty = 1.0;
+        let mut calibrations = 1;
+        loop {
+            let (report, seconds) = self.run_slowed(probe, duty, stage, limit).await?;
+            let rate = if stage == Stage::Connecting {
+                rates::connect_rate(&seconds, probe.devices)
+            } else {
+                // The first second includes work from before the throttle.
+                let slowed = rates::window(rates::stage(&seconds, stage), 1, u32::MAX);
+                rates::rate(slowed, Count::UpdatesAccepted)
+            };
+            let text = format!(
+                "{rate:.0}/s with nodes that run {:.1} % of the time",
+                duty * 100.0
+            );
+            eprintln!("capacity: {text}");
+            ensure!(
+                rate > 0.0,
+                "the capacity is {text}: raise --rate-max or --seconds"
+            );
+
+            if rate <= rate_max || calibrations == CALIBRATIONS_MAX {
+                self.findings.push(Finding::informational("capacity", text));
+                self.record(report);
+                return Ok(Capacity { rate, duty });
+            }
+            duty = (duty * CALIBRATION_TARGET * rate_max / rate).max(DUTY_MIN);
+            calibrations += 1;
+        }
+    }
+
+    /// Keeps a report, and lists its validity, failures and causes below the last finding.
+    pub(super) fn record(&mut self, report: Report) {
+        if let Some(reason) = report.invalid_reason() {
+            self.findings.push(Finding::with_target(
+                "load generator",
+                "keeps up",
+                reason,
+                false,
+            ));
+        }
+        let failures = report
+            .failures
+            .iter()
+            .map(|(failure, count)| ("device failures", format!("{count} × {failure}")));
+        for (title, text) in failures.chain(report.causes.rows()) {
+            self.findings
+                .push(Finding::informational(format!("  {title}"), text));
+        }
+        self.reports.push(report);
+    }
+}
+
+/// Checks that `count` covers the whole fleet.
+pub(super) fn all_devices(what: &str, count: u64, devices: u32, seconds: f64) -> Finding {
+    Finding::with_target(
+        what,
+        devices.to_string(),
+        format!("{count} after {seconds:.0} s"),
+        count == u64::from(devices),
+    )
+}

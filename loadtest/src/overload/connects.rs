@@ -1,0 +1,109 @@
+//! The scenarios `slow-devices` and `connects`.
+
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::{
+    bench::{Bench, all_devices},
+    rates,
+};
+use crate::{
+    measure::Count,
+    run::{Finding, Stage},
+    shape::{Connection, Shape, Span},
+};
+
+const DELAYED_PERCENT: f64 = 80.0;
+const FACTOR_MAX: f64 = 5.0;
+/// Multiples of the capacity, each with the percentage of the capacity that must still succeed.
+const OVERLOAD_GOALS: [(f64, f64); 2] = [(2.0, 70.0), (FACTOR_MAX, 50.0)];
+/// Fits into one node with default limits.
+const PROBE_DEVICES: u32 = 15_000;
+const PROBE_CONCURRENCY: u32 = 256;
+/// Beyond any capacity, so that only the concurrency limits the probe.
+const PROBE_RATE: f64 = 100_000.0;
+
+/// Returns a closed-loop variant of a shape, which keeps the nodes busy without overloading them.
+fn probe(shape: &Shape) -> Shape {
+    Shape {
+        devices: PROBE_DEVICES,
+        connect_rate: PROBE_RATE,
+        connecting_max: Some(PROBE_CONCURRENCY),
+        connection: Connection::default(),
+        ..shape.clone()
+    }
+}
+
+/// Connects the same fleet without and with its delay. Devices arrive at the nodes' capacity.
+pub(super) async fn slow_devices(bench: &mut Bench<'_>) -> Result<()> {
+    let mut shape = bench.args.shape("slow-devices")?;
+    let capacity = bench.capacity(&probe(&shape), shape.connect_rate).await?;
+    shape.connect_rate = capacity.rate;
+
+    let mut reference = None;
+    for delay in [Span::default(), shape.connection.delay] {
+        shape.connection.delay = delay;
+        let (report, seconds) = bench
+            .run_slowed(&shape, capacity.duty, Stage::Connecting, Duration::MAX)
+            .await?;
+
+        let elapsed = rates::stage(&seconds, Stage::Connecting)
+            .last()
+            .map_or(0.0, |second| second.elapsed_seconds);
+        let what = format!("devices connected, delay {delay}");
+        bench
+            .findings
+            .push(all_devices(&what, report.connected, shape.devices, elapsed));
+        let rate = rates::connect_rate(&seconds, shape.devices);
+        let what = format!("connect rate, delay {delay}");
+        bench.findings.push(match reference.replace(rate) {
+            None => Finding::informational(what, format!("{rate:.0}/s")),
+            Some(reference) => rates::goal(&what, rate, DELAYED_PERCENT, reference),
+        });
+        bench.record(report);
+    }
+    Ok(())
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a number of devices"
+)]
+pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
+    let mut shape = bench.args.shape("connect-flood")?;
+    let capacity = bench
+        .capacity(&probe(&shape), shape.connect_rate / FACTOR_MAX)
+        .await?;
+    let length = bench.args.seconds;
+
+    for (factor, percent) in OVERLOAD_GOALS {
+        shape.connect_rate = capacity.rate * factor;
+        shape.devices = (shape.connect_rate * f64::from(length)).ceil() as u32;
+        let (report, seconds) = bench
+            .run_slowed(
+                &shape,
+                capacity.duty,
+                Stage::Connecting,
+                shape.ramp().duration(),
+            )
+            .await?;
+
+        // Even a node that collapses serves clients until its queues have filled.
+        let steady = rates::window(
+            rates::stage(&seconds, Stage::Connecting),
+            length / 2 - 1,
+            length,
+        );
+        let what = format!("connects at {factor} times the capacity");
+        bench.findings.push(rates::goal(
+            &what,
+            rates::rate(steady, Count::Connects),
+            percent,
+            capacity.rate,
+        ));
+        bench.record(report);
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Rates from the per-second statistics of a run.
+
+use crate::{
+    measure::Count,
+    run::{Finding, SecondStats, Stage},
+};
+
+/// Share of the fleet up to which the connect rate counts. The time of the last devices depends on
+/// their backoff.
+const BULK_SHARE: f64 = 0.95;
+
+/// Returns the seconds of a stage.
+pub(super) fn stage(seconds: &[SecondStats], stage: Stage) -> &[SecondStats] {
+    let mut stages = seconds.chunk_by(|second, next| second.stage == next.stage);
+    stages
+        .find(|seconds| seconds.iter().all(|second| second.stage == stage))
+        .unwrap_or_default()
+}
+
+/// Returns the seconds with the indexes `first..=last`, as far as they exist.
+pub(super) fn window(seconds: &[SecondStats], first: u32, last: u32) -> &[SecondStats] {
+    let end = seconds.len().min(last as usize + 1);
+    seconds.get(first as usize..end).unwrap_or_default()
+}
+
+/// Returns the increase of a counter per second, from the first to the last of `seconds`.
+pub(super) fn rate(seconds: &[SecondStats], count: Count) -> f64 {
+    let [first, .., last] = seconds else {
+        return 0.0;
+    };
+    let elapsed = last.elapsed_seconds - first.elapsed_seconds;
+    (last.count(count) - first.count(count)) as f64 / elapsed.max(1.0)
+}
+
+/// Returns the rate at which a fleet connected. It starts at the first connect, because the round
+/// trips of a slow device are latency and do not limit throughput.
+pub(super) fn connect_rate(seconds: &[SecondStats], devices: u32) -> f64 {
+    let connects = |second: &SecondStats| second.count(Count::Connects) as f64;
+    let first = seconds.partition_point(|second| connects(second) < 1.0);
+    let end = seconds.partition_point(|second| {
+        connects(second) < f64::from(devices) * BULK_SHARE && second.stage != Stage::Finishing
+    });
+    match seconds.get(first..end) {
+        Some(bulk @ [_, _, ..]) => rate(bulk, Count::Connects),
+        // The fleet connected too quickly for two samples.
+        _ => seconds
+            .get(end)
+            .map_or(0.0, |second| connects(second) / second.elapsed_seconds),
+    }
+}
+
+/// Checks that a rate reaches `percent` of a reference rate.
+pub(super) fn goal(what: &str, rate: f64, percent: f64, reference: f64) -> Finding {
+    Finding::with_target(
+        what,
+        format!("{percent} % of {reference:.0}/s"),
+        format!("{:.0} %, {rate:.0}/s", rate / reference * 100.0),
+        reference > 0.0 && rate >= reference * percent / 100.0,
+    )
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(in crate::overload) fn seconds(count: Count, totals: &[u64]) -> Vec<SecondStats> {
+        let second = |(elapsed, total): (u32, &u64)| SecondStats {
+            elapsed_seconds: elapsed.into(),
+            stage: Stage::Connecting,
+            phase: None,
+            counts: [(count, *total)].into(),
+            latencies: [].into(),
+            server: None,
+        };
+        (1..).zip(totals).map(second).collect()
+    }
+
+    #[test]
+    fn a_stall_misses_the_connect_goal_and_a_late_start_does_not() {
+        let is_met = |totals: &[u64]| {
+            let rate = connect_rate(&seconds(Count::Connects, totals), 400);
+            goal("connects", rate, 80.0, 100.0).kept.unwrap()
+        };
+        assert!(is_met(&[0, 0, 0, 50, 150, 250, 350, 400, 400]));
+        assert!(is_met(&[0, 400]));
+        assert!(!is_met(&[100, 200, 200, 200, 200]));
+        assert!(!is_met(&[0, 0]));
+    }
+}

@@ -1,0 +1,134 @@
+//! The scenario `restart`: a realistic fleet recovers from the loss of all nodes without help.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+
+use super::{
+    OverloadArgs,
+    bench::{Bench, OPEN_ENDED, RunContext, all_devices},
+};
+use crate::{
+    assignment::Cue,
+    cluster::nodes::Nodes,
+    measure::Count,
+    run::{Finding, SecondStats, Stage},
+};
+
+const NODES: u8 = 3;
+
+pub(super) async fn restart(bench: &mut Bench<'_>) -> Result<()> {
+    let args = bench.args;
+    let mut shape = args.shape("mobile-fleet")?;
+    // The change waits for its cue.
+    shape.desired.get_or_insert_default().after = OPEN_ENDED;
+    let tls = bench.certificates.device_tls();
+    println!("server name: {}\nCA: {}", tls.server_name, tls.ca.display());
+    if let Some((certificate, key)) = tls.identity {
+        println!(
+            "certificate: {}\nkey: {}",
+            certificate.display(),
+            key.display()
+        );
+    }
+
+    let mut findings = Vec::new();
+    let script =
+        async |context: RunContext<'_>| phases(context, args, shape.devices, &mut findings).await;
+    let result = bench.run(&shape, NODES, script).await;
+    bench.findings.append(&mut findings);
+    let (report, _) = result?;
+    let rejected = report.updates_rejected.to_string();
+    bench
+        .findings
+        .push(Finding::informational("updates rejected", rejected));
+    bench.record(report);
+    Ok(())
+}
+
+fn print_addresses(nodes: &Nodes) -> Result<()> {
+    for n in 0..nodes.count() {
+        println!(
+            "node {n}: mqtts {}, http {}",
+            nodes.listener(n, "mqtts")?,
+            nodes.api(n)?
+        );
+    }
+    Ok(())
+}
+
+async fn phases(
+    context: RunContext<'_>,
+    args: &OverloadArgs,
+    devices: u32,
+    findings: &mut Vec<Finding>,
+) -> Result<()> {
+    let RunContext {
+        mut controller,
+        nodes,
+        plan,
+        monitor,
+    } = context;
+    let timeout = args.timeout.duration();
+    let mut check = |what, count, start: Instant| {
+        findings.push(all_devices(
+            what,
+            count,
+            devices,
+            start.elapsed().as_secs_f64(),
+        ));
+    };
+    print_addresses(nodes)?;
+
+    let start = Instant::now();
+    controller
+        .wait_until(Duration::MAX, |second| second.stage == Stage::Measuring)
+        .await?;
+    check(
+        "devices connected",
+        controller.latest()?.count(Count::Connected),
+        start,
+    );
+    controller.phase("hold").await?;
+    controller
+        .wait_until(args.hold.duration(), |_| false)
+        .await?;
+
+    controller.phase("restart").await?;
+    let connects = controller.latest()?.count(Count::Connects);
+    let start = monitor.across_restart(|| nodes.restart(plan)).await?;
+    // A worker counts its devices as connected until it notices the kill.
+    let reconnected = |second: &SecondStats| {
+        second
+            .count(Count::Connected)
+            .min(second.count(Count::Connects) - connects)
+    };
+    controller
+        .wait_until(timeout, |second| reconnected(second) == u64::from(devices))
+        .await?;
+    check(
+        "devices reconnected",
+        reconnected(&controller.latest()?),
+        start,
+    );
+
+    controller.phase("change").await?;
+    let start = Instant::now();
+    controller.cue(Cue::Change).await?;
+    controller
+        .wait_until(timeout, |second| {
+            second.count(Count::Followed) == u64::from(devices)
+        })
+        .await?;
+    check(
+        "devices followed the change",
+        controller.latest()?.count(Count::Followed),
+        start,
+    );
+
+    controller.phase("final hold").await?;
+    controller
+        .wait_until(args.hold.duration(), |_| false)
+        .await?;
+    Ok(())
+}
