@@ -162,3 +162,17 @@ fn a_late_generator_keeps_its_connections_and_reports_an_invalid_run() {
     );
     assert!(fs::read_to_string(page).unwrap().contains("invalid run"));
 }
+
+#[test]
+fn a_device_reconnects_if_the_server_does_not_answer_its_ping() {
+    let stub = Stub::start(Fault::None);
+    let shape = "devices = 1\nduration = \"1m\"\nheartbeat.every = \"1s\"";
+    let (_, report) = run_shape_with(&stub, shape, &[], |program| {
+        wait_for(|| stub.connects() >= 1);
+        stub.set_stalled(true);
+        wait_for(|| stub.accepted() >= 2);
+        interrupt(program);
+    });
+    let missed = &report["failures"]["no PINGRESP within a heartbeat"];
+    assert!(missed.as_u64() >= Some(1), "{report:#}");
+}
