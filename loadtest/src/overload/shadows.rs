@@ -21,8 +21,6 @@ const STEP_SECONDS: u32 = 5;
 const NORMAL_SHARE: f64 = 0.8;
 /// A latency that is always normal, because the throttle's pauses can cause it.
 const NORMAL_MS: f64 = 500.0;
-/// Each has one update in flight.
-const PROBE_DEVICES: u32 = 400;
 const CONNECTING_MAX: u32 = 256;
 
 pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
@@ -79,10 +77,10 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Returns a shape in which each device sends its next update when the last one is answered.
+/// Returns a shape in which each device sends its next update when the last one is answered. It has
+/// the whole fleet, because updates of a few devices hit caches and cost much less.
 fn probe(shape: &Shape) -> Shape {
     Shape {
-        devices: shape.devices.min(PROBE_DEVICES),
         drain: Span::default(),
         connection: Connection::default(),
         shadow: Some(ShadowUpdates {
