@@ -27,6 +27,9 @@ pub struct Config {
     pub shard_in_flight_max: usize,
     /// Commands that may be in flight on this node.
     pub node_in_flight_max: usize,
+    /// Request IDs that all shards of this node remember for deduplication, each for ten seconds.
+    /// Further writes from other nodes are rejected.
+    pub request_ids_max: usize,
     /// Maximum shadows that an active actor caches. The device's other shadows are read on demand.
     pub hot_shadows_max: usize,
     /// Most named shadows of one device.
@@ -69,6 +72,7 @@ impl Default for Config {
             device_in_flight_max: 100,
             shard_in_flight_max: 2_048,
             node_in_flight_max: 16_384,
+            request_ids_max: 1 << 20,
             hot_shadows_max: 16,
             named_shadows_max: 1_000,
             restart: RestartPolicy::default(),

@@ -27,6 +27,7 @@
 mod alerts;
 mod audit;
 mod bookkeeping;
+pub mod caller;
 mod certificates;
 mod config;
 mod configurations;
@@ -59,7 +60,11 @@ mod upkeep;
 
 pub use alerts::client::AlertStore;
 pub use audit::owner::ENTRIES_MAX;
-pub use bookkeeping::{restart_policy::RestartPolicy, takeover_limit::TakeoverLimiter};
+pub use bookkeeping::{
+    congestion::{CongestionWindow, QueueOrder, WindowLimits, WindowPermit},
+    restart_policy::RestartPolicy,
+    takeover_limit::TakeoverLimiter,
+};
 pub use config::{Config, FailPoint};
 pub use controllers::client::{ControllerStore, GroupScan};
 pub use events::{
@@ -75,6 +80,7 @@ pub use fleet::{
 pub use gateway::{
     activity::{ActivityHandle, OpenedSession},
     reconciliation::GatewayTasks,
+    shadow_admission::{PublishAdmission, PublishTurn},
 };
 pub use heartbeats::model::{Configuration, HeartbeatAck, HeartbeatPayload};
 pub use kv::client::KvStore;
@@ -84,7 +90,7 @@ pub use model::{
     Counts, DeviceView, EditError, EntryPage, Filter, NamedPage, Page, Quarantined, Refused,
     visible,
 };
-pub use overload::LoadShedder;
+pub use overload::{LoadShedder, OverloadEpisode};
 pub use profiles::Committed;
 pub use rollouts::client::{Executions, RolloutProgress};
 pub use router::{FleetRouter, Superseded, Timing};

@@ -7,7 +7,7 @@ use metrics::{
     gauge, histogram,
 };
 use umbel_core::{
-    overload::Load,
+    overload::{Cause, Load},
     quota::Quota,
     shadow::{Reply, Verb},
 };
@@ -424,8 +424,23 @@ pub fn quota_exceeded(quota: Quota) {
 
 /// Load shed near the memory limit, by `load`.
 pub const LOAD_SHED: &str = "umbel_memory_shed_total";
+/// Connects and requests turned away for lack of capacity, by `cause`.
+pub const OVERLOAD_REJECTED: &str = "umbel_overload_rejected_total";
+/// Whether the node turned clients away in the last minute, by `cause`.
+pub const OVERLOAD_ACTIVE: &str = "umbel_overload_active";
 
 fn describe_load_shedding() {
+    describe_counter!(
+        OVERLOAD_REJECTED,
+        "Connects and requests turned away for lack of capacity, by cause"
+    );
+    describe_gauge!(
+        OVERLOAD_ACTIVE,
+        "1 if the node turned clients away in the last minute, by cause"
+    );
+    for cause in Cause::ALL {
+        overload_counter(cause).increment(0);
+    }
     describe_counter!(
         LOAD_SHED,
         "Requests, messages and connections rejected, delayed or closed near the memory limit"
@@ -438,4 +453,8 @@ fn describe_load_shedding() {
 /// Counts one request, message or connection that was shed.
 pub fn load_shed(load: Load) {
     metrics::counter!(LOAD_SHED, "load" => load.label()).increment(1);
+}
+
+pub(crate) fn overload_counter(cause: Cause) -> Counter {
+    metrics::counter!(OVERLOAD_REJECTED, "cause" => cause.label())
 }

@@ -69,11 +69,14 @@ pub enum Refused {
     /// History or a sink's spool did not confirm a report. Never sent between nodes.
     #[error("the report could not be written to history or to a sink's spool")]
     NotStored,
+    /// The owner has no room for a new persistent session. Since 0.4.
+    #[error("mqtt.sessions_max is reached")]
+    SessionLimit,
 }
 
 impl Refused {
     /// Every reason, in the order of their labels.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Overloaded,
         Self::TooManyInFlight,
         Self::NotOwner,
@@ -88,6 +91,7 @@ impl Refused {
         Self::Unavailable,
         Self::Superseded,
         Self::NotStored,
+        Self::SessionLimit,
     ];
 
     /// Returns `true` if a retry on this node can succeed without operator action.
@@ -106,6 +110,7 @@ impl Refused {
             | Self::NotListed
             | Self::TooLarge
             | Self::Unavailable
+            | Self::SessionLimit
             | Self::Superseded => false,
         }
     }

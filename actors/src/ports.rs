@@ -139,6 +139,11 @@ pub trait Outbox: Send + Sync + 'static {
         false
     }
 
+    /// Whether this node may own another persistent session.
+    fn has_room_for_session(&self) -> bool {
+        true
+    }
+
     /// Drops obsolete messages from the persistent sessions of offline devices in a shard that this node owns. Resolves to
     /// `false` if the sessions of the shard are not loaded yet.
     fn drop_obsolete(&self, _obsolete: Vec<Obsolete>) -> BoxFuture<'static, bool> {

@@ -1,4 +1,8 @@
-//! Decides which load a node sheds near its memory limit.
+//! Decides which load a node sheds near its memory limit, and names the causes of overload.
+
+mod cause;
+
+pub use self::cause::Cause;
 
 /// A stage ends this many percentage points below its start, so that it does not flap.
 const HYSTERESIS_PERCENT: u64 = 3;

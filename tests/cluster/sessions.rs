@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use umbel_tests::{Cluster, Message, Session, TEST_TIMEOUT, eventually};
+use umbel_tests::{Cluster, ClusterOptions, Message, Session, TEST_TIMEOUT, eventually};
 
 use crate::cluster::support::QUIET_PERIOD;
 
@@ -142,4 +142,51 @@ fn a_retained_message_is_found_at_every_node_and_after_its_owners_death() {
                 .filter(|m| m.payload == "dark")
         });
     }
+}
+
+#[test]
+fn f1_existing_sessions_resume_above_the_limit_and_any_node_reports_the_rejected_new_ones() {
+    let mut cluster = Cluster::with(ClusterOptions {
+        more: "[mqtt]\nsessions_max = 1\n",
+        ..ClusterOptions::default()
+    });
+    let names = [0, 1, 2].map(|owner| cluster.name_owned_by(owner, "meter"));
+    for name in &names {
+        cluster
+            .node(0)
+            .connect(Session::new(name).durable(600))
+            .disconnect();
+    }
+    let newcomer = cluster.name_owned_by(1, "new");
+    let gateway = cluster.node(0).listener_address("mqtt");
+    for _ in 0..2 {
+        assert_eq!(
+            Session::new(&newcomer).durable(600).try_open(gateway),
+            Some(0x97)
+        );
+    }
+
+    assert_eq!(
+        cluster.node(0).get(&format!("/api/v1/devices/{newcomer}")),
+        None
+    );
+
+    let report = format!("node {} turns clients away (2 rejected", cluster.id(1));
+    eventually("another node reports the cause", || {
+        let node = cluster.node(2);
+        let status = node
+            .umbel(&["ctl", "--server", &node.server(), "status"])
+            .out;
+        (status.contains(&report) && status.contains("mqtt.sessions_max")).then_some(())
+    });
+    assert!(
+        cluster
+            .node(1)
+            .metric("umbel_overload_active", "session_limit")
+            > 0.0
+    );
+
+    cluster.node_mut(2).kill();
+    let resumed = names.map(|name| cluster.node(0).connect(Session::new(&name).durable(600)));
+    assert!(resumed.iter().all(|session| session.was_present));
 }

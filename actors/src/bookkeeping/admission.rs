@@ -31,6 +31,11 @@ impl PermitPool {
         (before < self.max).then_some(place)
     }
 
+    /// Whether only the last quarter of the permits is free.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.taken() >= self.max - self.max / 4
+    }
+
     /// Permits available to background work, which must not crowd out clients.
     pub(crate) fn spare(&self) -> usize {
         (self.max / 4).saturating_sub(self.taken())

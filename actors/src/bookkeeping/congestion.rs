@@ -2,146 +2,242 @@
 //!
 //! Under overload every request is late, so callers time out and retry, and the node does only
 //! wasted work. The window shrinks when requests are slow, and grows while they are fast and it is
-//! full. Excess requests wait in a cheap FIFO queue.
+//! full. Excess requests wait in a cheap queue.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    time::{Instant, timeout},
+    sync::oneshot,
+    time::{Instant, sleep},
 };
 
-/// Multiplicative decrease factor.
-const DECREASE_FACTOR: f64 = 0.7;
+use crate::caller;
+
+/// Bounds of the multiplicative decrease. Between them, the factor follows the excess latency.
+const DECREASE_FACTOR_MAX: f64 = 0.7;
+const DECREASE_FACTOR_MIN: f64 = 0.25;
 
 /// Maximum queue time. The request is then rejected as retryable, because its client may soon time
 /// out.
 pub(crate) const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The order in which a queue is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueueOrder {
+    Fifo,
+    /// FIFO while the queue is short, and otherwise newest first. For clients that time out: in a
+    /// long FIFO queue, each gives up just as its turn comes.
+    AdaptiveLifo,
+}
+
+impl QueueOrder {
+    const LIFO_AFTER: Duration = Duration::from_millis(500);
+
+    /// Whether the newest entry is next, given the time that the oldest has waited.
+    pub fn serves_newest(self, longest_wait: Duration) -> bool {
+        self == Self::AdaptiveLifo && longest_wait >= Self::LIFO_AFTER
+    }
+}
+
 /// Initial size and bounds of a window.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct WindowLimits {
-    pub(crate) first: u16,
-    pub(crate) min: u16,
-    pub(crate) max: u16,
+pub struct WindowLimits {
+    pub first: u16,
+    pub min: u16,
+    pub max: u16,
     /// Latency at or above this signals congestion.
-    pub(crate) quick: Duration,
+    pub quick: Duration,
+    pub order: QueueOrder,
 }
 
 impl WindowLimits {
     /// A window of constant size.
-    pub(crate) const fn fixed(size: u16) -> Self {
+    pub const fn fixed(size: u16, order: QueueOrder) -> Self {
         Self {
             first: size,
             min: size,
             max: size,
             quick: Duration::MAX,
+            order,
         }
     }
 }
 
-pub(crate) struct CongestionWindow {
-    sizes: WindowLimits,
-    turns: Semaphore,
-    state: Mutex<State>,
-}
+/// Clones share the window. Callers bound the queue: each connection adds at most one waiter.
+#[derive(Clone, Debug)]
+pub struct CongestionWindow(Arc<Mutex<State>>);
 
+#[derive(Debug)]
 struct State {
+    limits: WindowLimits,
     size: f64,
-    /// Total permits, held or free. Those above `size` are discarded on release.
-    turns: u16,
-    /// Time of the last decrease.
-    cut: Option<Instant>,
+    in_flight: u16,
+    last_decrease: Option<Instant>,
+    /// Keyed by arrival number. Empty unless the window is full. Removing an entry grants it a
+    /// permit, and dropping its sender wakes the waiter.
+    queue: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
+    arrivals: u64,
 }
 
 /// A permit, released on drop.
-pub(crate) struct WindowPermit<'a> {
-    window: &'a CongestionWindow,
-    permit: Option<SemaphorePermit<'a>>,
-    since: Instant,
-    is_refused: bool,
+#[derive(Debug)]
+pub struct WindowPermit {
+    window: CongestionWindow,
+    phase: Phase,
 }
 
-impl CongestionWindow {
-    pub(crate) fn new(sizes: WindowLimits) -> Self {
-        Self {
-            sizes,
-            turns: Semaphore::new(sizes.first.into()),
-            state: Mutex::new(State {
-                size: sizes.first.into(),
-                turns: sizes.first,
-                cut: None,
-            }),
-        }
-    }
+#[derive(Clone, Copy, Debug)]
+enum Phase {
+    /// Holds the key of the queue entry.
+    Queued(u64),
+    Running {
+        since: Instant,
+        is_refused: bool,
+    },
+}
 
-    /// Waits up to `patience` for a permit.
-    pub(crate) async fn acquire(&self, patience: Duration) -> Option<WindowPermit<'_>> {
-        // The semaphore is never closed.
-        let permit = timeout(patience, self.turns.acquire()).await.ok()?.ok()?;
-        Some(self.wrap_permit(permit))
-    }
-
-    pub(crate) fn try_acquire(&self) -> Option<WindowPermit<'_>> {
-        Some(self.wrap_permit(self.turns.try_acquire().ok()?))
-    }
-
-    fn wrap_permit<'a>(&'a self, permit: SemaphorePermit<'a>) -> WindowPermit<'a> {
-        WindowPermit {
-            window: self,
-            permit: Some(permit),
+impl Phase {
+    fn start() -> Self {
+        Self::Running {
             since: Instant::now(),
             is_refused: false,
         }
     }
+}
 
-    fn release(&self, permit: SemaphorePermit<'_>, since: Instant, is_refused: bool) {
-        let now = Instant::now();
-        let mut state = self.state.lock();
-        if is_refused || now.duration_since(since) >= self.sizes.quick {
-            // Ignore requests that started before the last decrease.
-            if state.cut.is_none_or(|cut| since > cut) {
-                state.size = (state.size * DECREASE_FACTOR).max(self.sizes.min.into());
-                state.cut = Some(now);
+impl CongestionWindow {
+    pub fn new(limits: WindowLimits) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            limits,
+            size: limits.first.into(),
+            in_flight: 0,
+            last_decrease: None,
+            queue: BTreeMap::new(),
+            arrivals: 0,
+        })))
+    }
+
+    /// Waits for a permit. Returns `None` after `timeout`, or when the [client has left](caller).
+    pub async fn acquire(&self, timeout: Duration) -> Option<WindowPermit> {
+        if caller::has_left() {
+            return None;
+        }
+        if let Some(permit) = self.try_acquire() {
+            return Some(permit);
+        }
+        // Boxed, so that requests that need not wait have small futures.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                () = caller::departure().cancelled_owned() => None,
+                permit = self.wait() => Some(permit),
+                () = sleep(timeout) => None,
             }
-        } else if self.turns.available_permits() == 0 {
+        })
+        .await
+    }
+
+    /// Waits for a permit without a timeout.
+    pub async fn wait(&self) -> WindowPermit {
+        let (sender, granted) = oneshot::channel();
+        let key = self.0.lock().enqueue(sender);
+        let mut permit = WindowPermit {
+            window: self.clone(),
+            phase: Phase::Queued(key),
+        };
+
+        let _closed = granted.await;
+        permit.phase = Phase::start();
+        permit
+    }
+
+    pub fn try_acquire(&self) -> Option<WindowPermit> {
+        let mut state = self.0.lock();
+        if state.is_full() {
+            return None;
+        }
+        state.in_flight += 1;
+        Some(WindowPermit {
+            window: self.clone(),
+            phase: Phase::start(),
+        })
+    }
+
+    pub fn has_waiters(&self) -> bool {
+        !self.0.lock().queue.is_empty()
+    }
+}
+
+impl State {
+    fn is_full(&self) -> bool {
+        f64::from(self.in_flight) + 1.0 > self.size
+    }
+
+    fn enqueue(&mut self, sender: oneshot::Sender<()>) -> u64 {
+        self.arrivals += 1;
+        self.queue.insert(self.arrivals, (Instant::now(), sender));
+        self.grant();
+        self.arrivals
+    }
+
+    /// Gives the free permits to waiters.
+    fn grant(&mut self) {
+        while !self.is_full()
+            && let Some((_, (oldest, _))) = self.queue.first_key_value()
+        {
+            if self.limits.order.serves_newest(oldest.elapsed()) {
+                self.queue.pop_last();
+            } else {
+                self.queue.pop_first();
+            }
+            self.in_flight += 1;
+        }
+    }
+
+    /// Resizes the window after a request that started at `since`.
+    fn adapt(&mut self, since: Instant, is_refused: bool) {
+        let latency = since.elapsed();
+        if is_refused || latency >= self.limits.quick {
+            // Ignore requests that started before the last decrease.
+            if self.last_decrease.is_none_or(|decrease| since > decrease) {
+                let factor = self.limits.quick.div_duration_f64(latency);
+                self.size *= factor.clamp(DECREASE_FACTOR_MIN, DECREASE_FACTOR_MAX);
+                self.last_decrease = Some(Instant::now());
+            }
+        } else if self.is_full() {
             // Slow start doubles the window per round until the first congestion. After that it
             // grows by one per round.
-            let more = match state.cut {
-                None => 1.0,
-                Some(_) => 1.0 / state.size,
-            };
-            state.size = (state.size + more).min(self.sizes.max.into());
+            self.size += self.last_decrease.map_or(1.0, |_| 1.0 / self.size);
         }
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "clamped between two `u16` values"
-        )]
-        let wanted = state.size as u16;
-        if state.turns > wanted {
-            state.turns -= 1;
-            permit.forget();
-        } else {
-            self.turns.add_permits((wanted - state.turns).into());
-            state.turns = wanted;
-        }
+        self.size = self
+            .size
+            .clamp(self.limits.min.into(), self.limits.max.into());
     }
 }
 
-impl WindowPermit<'_> {
+impl WindowPermit {
     /// Marks the request as rejected for overload, which signals congestion.
     pub(crate) const fn refused(&mut self) {
-        self.is_refused = true;
+        if let Phase::Running { is_refused, .. } = &mut self.phase {
+            *is_refused = true;
+        }
     }
 }
 
-impl Drop for WindowPermit<'_> {
+impl Drop for WindowPermit {
     fn drop(&mut self) {
-        if let Some(permit) = self.permit.take() {
-            self.window.release(permit, self.since, self.is_refused);
+        let mut state = self.window.0.lock();
+        match self.phase {
+            Phase::Running { since, is_refused } => state.adapt(since, is_refused),
+            Phase::Queued(key) => {
+                if state.queue.remove(&key).is_some() {
+                    return;
+                }
+            },
         }
+        state.in_flight -= 1;
+        state.grant();
     }
 }
 
@@ -159,6 +255,7 @@ mod tests {
         min: 2,
         max: 1_000,
         quick: Duration::from_millis(500),
+        order: QueueOrder::Fifo,
     };
 
     /// Saturates a simulated node that completes `capacity` requests per second. Returns the
@@ -196,10 +293,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_long_queue_serves_the_newest_waiter_and_an_unused_permit_passes_on() {
+        let window = CongestionWindow::new(WindowLimits::fixed(1, QueueOrder::AdaptiveLifo));
+        let running = window.try_acquire();
+        let mut waiters = [(); 3].map(|()| Box::pin(window.wait()));
+        for waiter in &mut waiters {
+            assert!(poll!(waiter).is_pending());
+            advance(QueueOrder::LIFO_AFTER).await;
+        }
+        let [mut oldest, mut middle, newest] = waiters;
+
+        drop(running);
+        drop(newest);
+
+        assert!(poll!(&mut oldest).is_pending());
+        assert!(poll!(&mut middle).is_ready());
+        assert!(poll!(&mut oldest).is_ready());
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn waiters_are_fifo_and_a_rejection_shrinks_the_window() {
         let sizes = WindowLimits {
             min: 1,
-            ..WindowLimits::fixed(2)
+            ..WindowLimits::fixed(2, QueueOrder::AdaptiveLifo)
         };
         let window = CongestionWindow::new(sizes);
         let (first, mut second) = (window.try_acquire(), window.try_acquire().expect("free"));
@@ -218,7 +334,7 @@ mod tests {
         drop(next);
         assert!(last.await.is_some());
 
-        let fixed = CongestionWindow::new(WindowLimits::fixed(1));
+        let fixed = CongestionWindow::new(WindowLimits::fixed(1, QueueOrder::Fifo));
         let held = fixed.try_acquire();
         assert!(fixed.acquire(patience).await.is_none(), "too long");
         drop(held);

@@ -6,7 +6,10 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -29,11 +32,10 @@ use crate::{model::Refused, records::Rows, rpc::RequestId};
 /// Retention of a row. A gateway retries for two seconds, and its last attempt may be queued for
 /// two more. Ten seconds is ample and costs 1 MB at 1,000 remote commands per second.
 pub(crate) const WINDOW: Duration = Duration::from_secs(10);
-/// Maximum rows per shard. Further remote commands are rejected. 64 shards reach this at 100,000
-/// commands per second.
-pub(crate) const REMEMBERED_MAX: usize = 16_384;
 /// Rows removed by one log entry.
 const PRUNED_MAX: usize = 2_048;
+/// Log entries per maintenance tick. Removes 130,000 rows per second, more than a shard can write.
+const PRUNE_ENTRIES_MAX: usize = 16;
 /// Expired rows wait this long for others, unless there are [`PRUNED_MIN`]. Otherwise, at low rates,
 /// each command would cost a second log entry.
 const PRUNE_DELAY: Duration = Duration::from_secs(5);
@@ -58,18 +60,24 @@ pub(crate) struct DedupIndex(Mutex<Known>);
 
 #[derive(Default)]
 struct Known {
+    /// Number of IDs in all shards of the node. They share one limit, so a busy shard has no lower
+    /// rate limit than the node.
+    node_total: Arc<AtomicUsize>,
     /// `true` once this owner has published the command's effects.
     told: HashMap<RequestId, bool>,
     order: VecDeque<(Tick, RequestId)>,
 }
 
 impl DedupIndex {
-    pub(crate) fn contains(&self, id: &RequestId) -> bool {
-        self.0.lock().told.contains_key(id)
+    pub(crate) fn new(node_total: Arc<AtomicUsize>) -> Self {
+        Self(Mutex::new(Known {
+            node_total,
+            ..Known::default()
+        }))
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.0.lock().told.len() >= REMEMBERED_MAX
+    pub(crate) fn contains(&self, id: &RequestId) -> bool {
+        self.0.lock().told.contains_key(id)
     }
 
     pub(crate) fn is_published(&self, id: &RequestId) -> bool {
@@ -87,11 +95,17 @@ impl DedupIndex {
         let mut known = self.0.lock();
         if known.told.insert(id, false).is_none() {
             known.order.push_back((now, id));
+            known.node_total.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn clear(&self) {
-        *self.0.lock() = Known::default();
+        let mut known = self.0.lock();
+        known
+            .node_total
+            .fetch_sub(known.told.len(), Ordering::Relaxed);
+        known.told = HashMap::new();
+        known.order = VecDeque::new();
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -116,6 +130,7 @@ impl DedupIndex {
         for id in &expired {
             known.told.remove(id);
         }
+        known.node_total.fetch_sub(expired.len(), Ordering::Relaxed);
         expired
     }
 
@@ -220,30 +235,32 @@ pub(crate) async fn recover(
     }
 }
 
-/// Deletes expired rows in one log entry. Writes nothing if there are none.
+/// Deletes expired rows. Writes nothing if there are none.
 pub(crate) fn prune(
     ledger: &dyn Ledger,
     (shard, term): (ShardId, Term),
     applied: &Arc<DedupIndex>,
     now: Tick,
 ) {
-    let expired = applied.take_expired(now);
-    if expired.is_empty() {
-        return;
-    }
-    let writes = expired
-        .iter()
-        .map(|id| Write::delete(Table::Applied, key(id)))
-        .collect();
-    let receipt = ledger.propose(shard, term, writes);
-    let applied = Arc::clone(applied);
-    tokio::spawn(async move {
-        // After an ownership change, the new owner does its own pruning.
-        match receipt.await {
-            Ok(()) | Err(ProposeError::NotOwner) => {},
-            Err(_) => applied.put_back(expired, now),
+    for _ in 0..PRUNE_ENTRIES_MAX {
+        let expired = applied.take_expired(now);
+        if expired.is_empty() {
+            return;
         }
-    });
+        let writes = expired
+            .iter()
+            .map(|id| Write::delete(Table::Applied, key(id)))
+            .collect();
+        let receipt = ledger.propose(shard, term, writes);
+        let applied = Arc::clone(applied);
+        tokio::spawn(async move {
+            // After an ownership change, the new owner does its own pruning.
+            match receipt.await {
+                Ok(()) | Err(ProposeError::NotOwner) => {},
+                Err(_) => applied.put_back(expired, now),
+            }
+        });
+    }
 }
 
 fn key(id: &RequestId) -> Vec<u8> {

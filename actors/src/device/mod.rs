@@ -79,6 +79,8 @@ pub(crate) struct Command {
     pub(crate) permit: Permit,
     pub(crate) reply: oneshot::Sender<CommandResult>,
     pub(crate) asked: Instant,
+    /// After this time, the command is rejected instead of started.
+    pub(crate) start_deadline: Option<Instant>,
 }
 
 /// Sends the response at most once, normally after the command has completed.
@@ -171,6 +173,7 @@ async fn work(
         permit,
         reply,
         asked,
+        start_deadline,
     } = command;
     let (alarm, roll) = match &work {
         Work::Alarm(alarm) => (Some(*alarm), None),
@@ -181,9 +184,12 @@ async fn work(
     };
     let asker = Responder(Mutex::new(Some(reply)));
     let within = shard.common.config.connect_within;
-    let answer = if call.is_some() && is_connect(&work) && asked.elapsed() >= within {
-        // The gateway has timed out. Applying the connect would show the client online without a
-        // connection.
+    // Applying a connect after its gateway has timed out would show the client online without a
+    // connection.
+    let is_late_connect = call.is_some() && is_connect(&work) && asked.elapsed() >= within;
+    let is_expired = start_deadline.is_some_and(|deadline| Instant::now() >= deadline)
+        && !call.is_some_and(|call| shard.applied.contains(&call.id));
+    let answer = if is_late_connect || is_expired {
         Err(Refused::Overloaded)
     } else {
         decide((shard, slot), work, call, &asker, hot).await

@@ -11,8 +11,10 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
 use tracing::info;
 use umbel_core::{
+    cluster::Release,
     device::{self, Connect, Input, Presence, Reply},
     ids::{ClientId, DeviceId, ShadowName},
+    overload::Cause,
     shadow::{self, Request, ShadowError},
 };
 
@@ -86,9 +88,9 @@ impl LocalFleet {
             None => QUEUE_TIMEOUT,
         };
         let Some(_turn) = self.common.connects.acquire(patience).await else {
-            self.common.meters.refused(Refused::Overloaded);
-            return Err(Refused::Overloaded);
+            return Err(self.common.reject_connect());
         };
+        self.check_session_limit(client, &connect)?;
         let work = Work::Input(Box::new(Input::Connect(Box::new(connect))));
         let asked = self.call_actor(client, CommandKind::Connect, work, call);
         match asked.await? {
@@ -99,6 +101,26 @@ impl LocalFleet {
             },
             other => Err(unexpected(client, other.as_ref())),
         }
+    }
+
+    /// Rejects a connect that would add a persistent session to a full node. A client can always
+    /// resume or replace its session. Connects that are still committing do not count yet.
+    fn check_session_limit(&self, client: &ClientId, connect: &Connect) -> Result<(), Refused> {
+        if connect.expiry == 0 || self.common.outbox.has_room_for_session() {
+            return Ok(());
+        }
+        let view = self.client(client)?;
+        let session = view.as_ref().and_then(|view| view.record.session.as_ref());
+        if session.is_some_and(|session| session.durable) {
+            return Ok(());
+        }
+
+        self.common.meters.refused(Refused::SessionLimit);
+        self.common.config.shedder.record(Cause::SessionLimit, 1);
+        if self.common.oldest_release() < Release::V0_4 {
+            return Err(Refused::Unavailable);
+        }
+        Err(Refused::SessionLimit)
     }
 
     /// Returns `true` if this connect exceeds the limit on takeovers between nodes.
@@ -170,6 +192,7 @@ impl LocalFleet {
             | Refused::Quarantined
             | Refused::NotListed
             | Refused::NotStored
+            | Refused::SessionLimit
             | Refused::Unreadable => ShadowError::internal(),
             // The client's current connection did not send this request.
             Refused::Superseded => return,

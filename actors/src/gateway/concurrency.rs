@@ -3,14 +3,16 @@
 //! In a reconnect storm, owners cannot commit all connects within the connect timeout. Without a
 //! limit all connects would be slow, and some would time out after the work was done. The gateway
 //! therefore limits in-flight connects per shard, and lowers the limit when the owner is slow or
-//! overloaded. The rest wait in FIFO order. A stalled shard does not block other shards.
+//! overloaded. The rest wait. A stalled shard does not block other shards.
 
 use std::time::Duration;
 
 use umbel_core::{ids::ShardId, timeouts::TimeoutScale};
 
 use crate::{
-    bookkeeping::congestion::{CongestionWindow, QUEUE_TIMEOUT, WindowLimits, WindowPermit},
+    bookkeeping::congestion::{
+        CongestionWindow, QUEUE_TIMEOUT, QueueOrder, WindowLimits, WindowPermit,
+    },
     model::Refused,
 };
 
@@ -39,7 +41,7 @@ impl ShardLimiter {
         let sizes = WindowLimits {
             min: 1,
             quick: scale.apply(TARGET_LATENCY),
-            ..WindowLimits::fixed(each)
+            ..WindowLimits::fixed(each, QueueOrder::AdaptiveLifo)
         };
         Self::new(shards, sizes)
     }
@@ -47,11 +49,10 @@ impl ShardLimiter {
     pub(crate) fn for_disconnects(shards: usize) -> Self {
         Self::new(
             shards,
-            WindowLimits::fixed(permits_per_shard(
-                DISCONNECTS_MAX,
-                shards,
-                SHARD_DISCONNECTS_MIN,
-            )),
+            WindowLimits::fixed(
+                permits_per_shard(DISCONNECTS_MAX, shards, SHARD_DISCONNECTS_MIN),
+                QueueOrder::Fifo,
+            ),
         )
     }
 
@@ -62,10 +63,7 @@ impl ShardLimiter {
         }
     }
 
-    pub(crate) async fn acquire(
-        &self,
-        shard: ShardId,
-    ) -> Result<Option<WindowPermit<'_>>, Refused> {
+    pub(crate) async fn acquire(&self, shard: ShardId) -> Result<Option<WindowPermit>, Refused> {
         let Some(turns) = self.shards.get(usize::from(shard.0)) else {
             return Ok(None);
         };
@@ -73,13 +71,20 @@ impl ShardLimiter {
         turn.map(Some).ok_or(Refused::Overloaded)
     }
 
-    pub(crate) fn try_acquire(&self, shard: ShardId) -> Option<WindowPermit<'_>> {
+    /// Whether requests wait for most shards. A few stalled shards are no reason to turn away the
+    /// clients of all others.
+    pub(crate) fn is_congested(&self) -> bool {
+        let congested = self.shards.iter().filter(|window| window.has_waiters());
+        congested.count() * 2 > self.shards.len()
+    }
+
+    pub(crate) fn try_acquire(&self, shard: ShardId) -> Option<WindowPermit> {
         self.shards.get(usize::from(shard.0))?.try_acquire()
     }
 }
 
 /// Divides `all` permits among the shards, with at least `min` each.
-fn permits_per_shard(all: usize, shards: usize, min: usize) -> u16 {
+pub(super) fn permits_per_shard(all: usize, shards: usize, min: usize) -> u16 {
     let each = (all / shards.max(1)).max(min);
     u16::try_from(each).unwrap_or(u16::MAX)
 }

@@ -9,4 +9,5 @@ pub(crate) mod reconciliation;
 mod resync_client;
 mod resync_owner;
 pub(crate) mod rpc;
+pub(crate) mod shadow_admission;
 mod wills;

@@ -39,6 +39,7 @@ use crate::{
         connections::{ConnectionNotHeld, Gateway},
         reconciliation::GatewayTasks,
         rpc::{MarkConnectionLost, OpenSession, RecordClientError, RecordDisconnects},
+        shadow_admission::ShadowLimiter,
     },
     metrics::ForwardMeters,
     model::{DeviceView, NamedPage, Refused},
@@ -128,6 +129,10 @@ pub(crate) struct Inner {
     /// Limits disconnects that are sent individually. In a mass disconnect, the background task
     /// sends most of them in batches.
     pub(crate) ends: ShardLimiter,
+    /// Limits the requests of devices to their own shadows.
+    pub(crate) device_shadows: Arc<ShadowLimiter>,
+    /// Limits all other shadow requests over MQTT, so that a busy fleet does not crowd out apps.
+    pub(crate) app_shadows: Arc<ShadowLimiter>,
     /// Whether disconnects are waiting for the background task.
     pub(crate) has_left: AtomicBool,
     /// Shards to reconcile even though their owner has not changed.
@@ -163,6 +168,8 @@ impl FleetRouter {
             orphans: OwnerlessShards::new(shards),
             turns: ShardLimiter::for_connects(shards, common.config.timeout_scale),
             ends: ShardLimiter::for_disconnects(shards),
+            device_shadows: ShadowLimiter::new(shards, common.config.timeout_scale),
+            app_shadows: ShadowLimiter::new(shards, common.config.timeout_scale),
             has_left: AtomicBool::new(false),
             dirty: Mutex::default(),
             prompt: Notify::new(),
@@ -190,6 +197,11 @@ impl FleetRouter {
     /// Handles a request from another node.
     pub async fn serve(&self, from: NodeId, request: FleetRequest) -> FleetResponse {
         server::serve(&self.0.fleet, from, request).await
+    }
+
+    /// Whether a further connect would have to wait for this node or for most owners.
+    pub fn has_connect_backlog(&self) -> bool {
+        self.0.fleet.common.connects.has_waiters() || self.0.turns.is_congested()
     }
 
     /// Like [`Self::open`], but reports an immediate takeover as `Refused::Unknown`.
@@ -272,7 +284,7 @@ impl FleetRouter {
         ended: Option<Disconnect>,
     ) -> Result<umbel_core::device::Opened, Refused> {
         let fleet = &self.0.fleet;
-        let _turn = self.0.turns.acquire(fleet.shard(client).id).await?;
+        let _turn = self.0.connect_permit(fleet.shard(client).id).await?;
         if let Some(end) = ended {
             self.0
                 .await_local(fleet.record_disconnect(client, end))

@@ -3,13 +3,16 @@
 use tokio::time::Instant;
 use umbel_core::{
     ids::{ClientId, DeviceId},
-    shadow::{self, Request},
+    message::Message,
+    overload::Cause,
+    shadow::{self, Request, ShadowError},
 };
 use umbel_storage::nodes::Reachability;
 
 use super::{FleetRouter, Inner};
 use crate::{
     fleet::rpc::{ReadStaleShadow, ShadowCall},
+    metrics,
     model::Refused,
     rpc::route::FailoverWait,
 };
@@ -47,10 +50,32 @@ impl FleetRouter {
             Ok(reply) => return Ok(reply),
             Err(why) => why,
         };
+        if refused == Refused::Overloaded {
+            self.0
+                .fleet
+                .common
+                .config
+                .shedder
+                .record(Cause::ShadowRate, 1);
+        }
         if let Some(request) = kept {
             self.0.fleet.reject(device, &request, refused).await;
         }
         Err(refused)
+    }
+
+    /// Counts a request that was [not admitted](Self::admit_shadow), and returns its response.
+    pub fn reject_shadow(&self, device: &DeviceId, request: &Request) -> Option<Message> {
+        let common = &self.0.fleet.common;
+        let (reply, message) = shadow::reject(
+            device,
+            request,
+            ShadowError::unavailable(),
+            common.clock.wall(),
+        );
+        metrics::count_shadow(request.verb, &reply);
+        common.config.shedder.record(Cause::ShadowRate, 1);
+        message
     }
 
     /// Reads a shadow from any replica: fast, but possibly stale. `request` must be a get.

@@ -12,7 +12,7 @@ use umbel_storage::{
 use super::{FleetRequest, FleetResponse, Rpc as _, server};
 use crate::{
     bookkeeping::congestion::{QUEUE_TIMEOUT, WindowPermit},
-    metrics,
+    caller, metrics,
     model::Refused,
     ports::BoxFuture,
     router::{Inner, Timing},
@@ -69,7 +69,7 @@ enum NextStep {
 impl NextStep {
     /// Releases the permit. Only connects have one, and they may wait for an overloaded owner,
     /// because rejected clients would just reconnect.
-    fn release_permit(self, turn: Option<WindowPermit<'_>>, began: Instant) -> Self {
+    fn release_permit(self, turn: Option<WindowPermit>, began: Instant) -> Self {
         match (self, turn) {
             (Self::Refuse(Refused::Overloaded), Some(mut turn)) => {
                 turn.refused();
@@ -166,7 +166,7 @@ impl Inner {
                 },
                 Route::Local | Route::Remote(_) => {
                     sendings += 1;
-                    classify_response(self.send(way, &request, deadline).await)
+                    classify_response(self.send(shard, way, &request, deadline).await)
                 },
             };
             match next.release_permit(turn, began) {
@@ -177,6 +177,12 @@ impl Inner {
                 NextStep::Return(response) => {
                     self.orphans.mark_owned(shard.id);
                     break Ok(response);
+                },
+                // Only the owner knows the outcome of the earlier attempt.
+                NextStep::Refuse(Refused::Overloaded)
+                    if is_in_doubt && patience == FailoverWait::Long =>
+                {
+                    sleep(BUSY_RETRY_DELAY * sendings).await;
                 },
                 NextStep::Refuse(why) => break Err(why),
                 NextStep::Redirect(better) if sendings < 2 && better.is_some() => hint = better,
@@ -194,13 +200,7 @@ impl Inner {
         if sendings > 1 {
             self.meters.retries.increment(u64::from(sendings - 1));
         }
-        let outcome = match outcome {
-            // An earlier attempt may have been applied, whatever the result of the last one.
-            Err(why) if is_in_doubt && request.is_write() && !is_final(why) => {
-                Err(Refused::Unknown)
-            },
-            other => other,
-        };
+        let outcome = outcome.map_err(|why| final_error(why, is_in_doubt && request.is_write()));
         metrics::count_forward(label, outcome.as_ref().err().copied(), began.elapsed());
         outcome
     }
@@ -208,16 +208,29 @@ impl Inner {
     /// Makes one attempt.
     async fn send(
         &self,
+        shard: &Shard,
         way: Route,
         request: &FleetRequest,
         deadline: Instant,
     ) -> Result<FleetResponse, PeerError> {
+        let left = deadline.saturating_duration_since(Instant::now());
         if let Route::Remote(owner) = way {
-            let left = deadline.saturating_duration_since(Instant::now());
-            let within = left.min(self.timing.deadline);
-            return self.peers.call(owner.node, request, within).await;
+            let mut response = self.peers.call(owner.node, request, left);
+            if left <= self.timing.deadline {
+                return response.await;
+            }
+            // A slow owner still has the request, and a second copy would only add to its load.
+            let mut interval = self.timing.deadline;
+            loop {
+                match timeout(interval, &mut response).await {
+                    Ok(response) => return response,
+                    Err(_slow) if self.find_route(shard) == way => interval = RETRY_DELAY,
+                    Err(_moved) => return Err(PeerError::Unknown(owner.node)),
+                }
+            }
         }
-        let response = server::serve(&self.fleet, self.me, request.clone());
+        let response =
+            caller::with_timeout(left, server::serve(&self.fleet, self.me, request.clone()));
         let response = timeout_at(deadline, response).await;
         response.map_err(|_late| PeerError::Unknown(self.me))
     }
@@ -230,6 +243,7 @@ impl Inner {
         &self,
         command: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
+        let command = caller::with_timeout(self.timing.patient_deadline, command);
         match timeout(self.timing.patient_deadline, command).await {
             Ok(done) => done,
             Err(_late) => {
@@ -247,14 +261,22 @@ impl Inner {
         request: &FleetRequest,
         way: Route,
         deadline: &mut Instant,
-    ) -> Result<Option<WindowPermit<'_>>, Refused> {
+    ) -> Result<Option<WindowPermit>, Refused> {
         if !matches!(request, FleetRequest::Connect(_)) || way == Route::Unavailable {
             return Ok(None);
         }
         let began = Instant::now();
-        let turn = self.turns.acquire(shard.id).await?;
+        let turn = self.connect_permit(shard.id).await?;
         *deadline += began.elapsed();
         Ok(turn)
+    }
+
+    pub(crate) async fn connect_permit(
+        &self,
+        shard: ShardId,
+    ) -> Result<Option<WindowPermit>, Refused> {
+        let permit = self.turns.acquire(shard).await;
+        permit.map_err(|_overloaded| self.fleet.common.reject_connect())
     }
 
     fn route_for_hint(&self, owner: Owner) -> Route {
@@ -276,6 +298,15 @@ impl Inner {
             || (patience == FailoverWait::Short
                 && now.duration_since(since) >= self.timing.nobody_within)
             || now >= deadline
+    }
+}
+
+/// An earlier attempt may have been applied, whatever the result of the last one.
+const fn final_error(why: Refused, may_be_applied: bool) -> Refused {
+    if may_be_applied && !is_final(why) {
+        Refused::Unknown
+    } else {
+        why
     }
 }
 

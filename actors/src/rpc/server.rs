@@ -49,9 +49,9 @@ pub(crate) fn serve(
 }
 
 /// Other gateways do not know that this node is short of memory. Local requests were admitted by
-/// their listener.
+/// their listener. A retry may have been applied, so its gateway needs the outcome.
 fn is_shed(fleet: &LocalFleet, from: NodeId, request: &FleetRequest) -> bool {
-    matches!(request, FleetRequest::Shadow(_))
+    matches!(request, FleetRequest::Shadow(shadow) if !shadow.call.again)
         && from != fleet.common.nodes.me()
         && fleet.common.config.shedder.rejects(Load::Requests)
 }

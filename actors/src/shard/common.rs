@@ -4,7 +4,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use umbel_core::{
     cluster::Release,
     device::{Input, Rules},
+    overload::Cause,
     profiles::Profiles,
     rollouts::Rollouts,
     streams::HistoryPort,
@@ -27,7 +28,7 @@ use super::{Shard, gateways::Gateways, slot::Slot};
 use crate::{
     bookkeeping::{
         admission::{PermitPool, PoolPermit},
-        congestion::{CongestionWindow, WindowLimits},
+        congestion::{CongestionWindow, QueueOrder, WindowLimits},
         incarnations::Incarnations,
         lost_gateways::Departures,
         presence_counts::PresenceTotals,
@@ -38,6 +39,7 @@ use crate::{
     configurations::state::Configurations,
     feed::Feed,
     metrics::Meters,
+    model::Refused,
     ports::{Clock, Outbox},
     streams::registry::Streams,
 };
@@ -52,6 +54,7 @@ const CONNECT_LIMITS: WindowLimits = WindowLimits {
     min: 16,
     max: 4_096,
     quick: Duration::from_millis(500),
+    order: QueueOrder::AdaptiveLifo,
 };
 
 /// An idle actor with cached state.
@@ -81,6 +84,8 @@ pub(crate) struct Common {
     pub(crate) meters: Meters,
     pub(crate) census: PresenceTotals,
     pub(crate) in_flight: Arc<PermitPool>,
+    /// Number of request IDs that all shards remember for deduplication.
+    pub(crate) request_ids: Arc<AtomicUsize>,
     /// Limits in-flight connects.
     pub(crate) connects: CongestionWindow,
     pub(crate) awake: Arc<PermitPool>,
@@ -110,6 +115,7 @@ impl Common {
             meters: Meters::new(),
             census: PresenceTotals::default(),
             in_flight: PermitPool::new(config.node_in_flight_max),
+            request_ids: Arc::default(),
             connects: CongestionWindow::new(WindowLimits {
                 quick: config.timeout_scale.apply(CONNECT_LIMITS.quick),
                 ..CONNECT_LIMITS
@@ -172,6 +178,15 @@ impl Common {
             rules.groups &= self.oldest_release() >= Release::V0_2;
         }
         rules
+    }
+
+    /// Rejects a connect that got no permit.
+    pub(crate) fn reject_connect(&self) -> Refused {
+        self.meters.refused(Refused::Overloaded);
+        if !crate::caller::has_left() {
+            self.config.shedder.record(Cause::ConnectRate, 1);
+        }
+        Refused::Overloaded
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -1,6 +1,9 @@
 //! Command admission and dispatch: wakes device actors on demand and puts idle ones to sleep.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering},
+};
 
 use parking_lot::MutexGuard;
 use ractor::ActorId;
@@ -18,6 +21,7 @@ use crate::{
         admission::PoolPermit,
         timers::{Alarm, RETRY},
     },
+    caller,
     device::{Command, CommandResult, Device, Work, one_shot},
     metrics::CommandKind,
     model::Refused,
@@ -95,6 +99,19 @@ impl Shard {
         }
     }
 
+    /// Checks the limits that leave a reserve for connects, disconnects, timers and operators.
+    fn is_overloaded_for(&self, kind: CommandKind, call: Option<Call>) -> bool {
+        let common = &self.common;
+        let lacks_permits = matches!(kind, CommandKind::Shadow)
+            && (self.in_flight.is_nearly_full() || common.in_flight.is_nearly_full());
+        let Some(call) = call else {
+            return lacks_permits;
+        };
+        let lacks_ids = common.request_ids.load(Ordering::Relaxed) >= common.config.request_ids_max;
+        // Rejecting the retry of an applied command would leave its outcome unknown.
+        (lacks_permits || lacks_ids) && !self.applied.contains(&call.id)
+    }
+
     fn admit(
         self: &Arc<Self>,
         id: &ClientId,
@@ -103,7 +120,7 @@ impl Shard {
         call: Option<Call>,
     ) -> Result<oneshot::Receiver<CommandResult>, Refused> {
         self.term_for(id)?;
-        if call.is_some() && self.applied.is_full() {
+        if self.is_overloaded_for(kind, call) {
             return Err(Refused::Overloaded);
         }
         let node = self
@@ -146,14 +163,14 @@ impl Shard {
                 _shard: shard,
             };
             let (reply, answer) = oneshot::channel();
-            let asked = Instant::now();
             let command = Command {
                 work,
                 kind,
                 call,
                 permit,
                 reply,
-                asked,
+                asked: Instant::now(),
+                start_deadline: caller::start_deadline().filter(|_| is_request),
             };
             let sent = match gate.awake.as_mut().map(|awake| &mut awake.worker) {
                 Some(Worker::Actor(actor)) => actor.send_message(command),

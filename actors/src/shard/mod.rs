@@ -130,7 +130,7 @@ impl Shard {
             alarms: Mutex::new(Alarms::new(common.clock.tick())),
             volatile: Mutex::default(),
             in_flight: PermitPool::new(common.config.shard_in_flight_max),
-            applied: Arc::default(),
+            applied: Arc::new(DedupIndex::new(Arc::clone(&common.request_ids))),
             executions: Inbox::default(),
             rolls: GatewaySweeps::default(),
             headcount: GatewayCounts::default(),

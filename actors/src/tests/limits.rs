@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::{future::join_all, poll};
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 use umbel_core::{device::DisconnectReason, shadow::Verb};
 
 use super::{Fixture, OutboxCall, client, device, eventually, fast_config, request, version, will};
-use crate::{Config, Refused};
+use crate::{Config, Refused, caller};
 
 const UPDATE: &str = r#"{"state":{"desired":{"on":true}},"clientToken":"t"}"#;
 
@@ -287,4 +288,67 @@ async fn g10_a_stalled_subscriber_blocks_no_device() {
         world.outbox.topics().contains(&"w".to_owned())
     })
     .await;
+}
+
+#[tokio::test]
+async fn an_update_that_expires_in_the_mailbox_is_rejected_and_not_applied() {
+    let world = Fixture::new(fast_config()).await;
+    tokio::time::pause();
+    world.ledger.hold();
+    let slow_commit = async {
+        tokio::time::sleep(Duration::from_secs(7)).await;
+        world.ledger.release();
+    };
+
+    let (first, second, ()) = tokio::join!(
+        world.update("d", UPDATE),
+        world.update("d", UPDATE),
+        slow_commit
+    );
+
+    assert_eq!(version(&first.expect("served")), 1);
+    assert_eq!(second, Err(Refused::Overloaded));
+    assert_eq!(
+        version(&world.update("d", UPDATE).await.expect("served")),
+        2
+    );
+}
+
+#[tokio::test]
+async fn shadow_requests_leave_permits_for_connects() {
+    let world = Fixture::new(Config {
+        node_in_flight_max: 4,
+        ..fast_config()
+    })
+    .await;
+    world.ledger.hold();
+    let mut updates = Box::pin(join_all(
+        ["a", "b", "c", "d"].map(|id| world.update(id, UPDATE)),
+    ));
+    assert!(poll!(&mut updates).is_pending());
+    let mut connect = Box::pin(world.connect("new", None));
+    assert!(poll!(&mut connect).is_pending());
+
+    world.ledger.release();
+    connect.await;
+    assert_eq!(updates.await[3], Err(Refused::Overloaded));
+}
+
+#[tokio::test]
+async fn a_queued_connect_is_cancelled_when_its_client_leaves() {
+    let world = Fixture::new(fast_config()).await;
+    let window = &world.router.local().common.connects;
+    let _all_permits: Vec<_> = std::iter::from_fn(|| window.try_acquire()).collect();
+    let departure = CancellationToken::new();
+    let id = client("d");
+    let connect = world.router.connect(&id, world.connect_request(None));
+    let mut connect = Box::pin(caller::with_departure(departure.clone(), connect));
+    assert!(poll!(&mut connect).is_pending());
+    assert!(world.router.has_connect_backlog());
+
+    departure.cancel();
+
+    assert!(poll!(&mut connect).is_ready());
+    assert!(!world.router.has_connect_backlog());
+    assert_eq!(world.router.current_epoch(&id), None);
 }

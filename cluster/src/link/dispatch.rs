@@ -6,6 +6,7 @@ use std::{
     pin::pin,
     sync::{Arc, OnceLock},
     task::Poll,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -94,11 +95,19 @@ impl Dispatch {
     }
 
     /// Passes a request to its handler and polls it once to preserve ordering. Never waits.
-    pub(super) async fn request(&self, from: NodeId, service: Service, body: Bytes) -> FirstPoll {
+    pub(super) async fn request(
+        &self,
+        from: NodeId,
+        service: Service,
+        body: Bytes,
+        within: Duration,
+    ) -> FirstPoll {
         let Some(handler) = self.handler(service) else {
             return FirstPoll::Ended(Outcome::Refused(format!("{service} is not available yet")));
         };
-        let started = catch_unwind(AssertUnwindSafe(|| handler.request(from, body)));
+        let started = catch_unwind(AssertUnwindSafe(|| {
+            handler.request_within(from, body, within)
+        }));
         let Ok(mut future) = started else {
             return failed(from, service);
         };

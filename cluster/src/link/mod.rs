@@ -82,6 +82,15 @@ impl fmt::Display for Service {
 pub trait Handler: Send + Sync + 'static {
     /// Handles a request. The caller receives an error as [`PeerError::Refused`].
     fn request(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+    /// Handles a request whose caller gives up after `timeout`. Override it to skip expired work.
+    fn request_within(
+        &self,
+        from: NodeId,
+        body: Bytes,
+        _timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        self.request(from, body)
+    }
     /// Handles a one-way notification.
     fn notice(&self, from: NodeId, body: Bytes);
 }

@@ -1,5 +1,7 @@
 //! The shadow service, which applies one request to one shadow.
 
+use std::fmt::Write as _;
+
 use bytes::Bytes;
 
 use super::{
@@ -160,7 +162,10 @@ fn build_message(
         shadow: request.shadow.clone(),
         operation,
     };
-    Message::from_cluster(topic.to_string(), body.clone(), Qos::AtLeastOnce, now)
+    // `to_string` would grow its buffer three times.
+    let mut name = String::with_capacity(device.as_str().len() + 40);
+    write!(name, "{topic}").expect("writing to a String cannot fail");
+    Message::from_cluster(name, body.clone(), Qos::AtLeastOnce, now)
 }
 
 #[derive(Clone, Copy)]

@@ -262,6 +262,14 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is near its memory limit and sheds load'
           action: 'add memory or nodes; the node''s log says which load it rejects'
+      - alert: UmbelTurningClientsAway
+        # The gauge stays set for a minute after a rejection. Memory has its own alert.
+        expr: umbel_overload_active{cause!="memory"} > 0
+        for: 3m
+        labels: { severity: page }
+        annotations:
+          summary: '{{ $labels.instance }} turns clients away: {{ $labels.cause }}'
+          action: '`umbel ctl status` explains the cause and its remedy'
       - alert: UmbelCertificatesNotReloaded
         expr: umbel_tls_reload_failed > 0
         labels: { severity: ticket }

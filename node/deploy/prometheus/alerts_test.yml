@@ -498,3 +498,16 @@ tests:
             exp_annotations:
               summary: 'a keeps rejecting a device or caller that has reached `quotas.named_shadows_per_device`'
               action: 'fix or revoke the client that gets the errors, or raise the quota'
+  - name: lasting overload alerts with its cause, and a burst does not
+    interval: 1m
+    input_series:
+      - { series: 'umbel_overload_active{instance="a", cause="connect_rate"}', values: '0 1 1 1 1 1' }
+      - { series: 'umbel_overload_active{instance="b", cause="shadow_rate"}', values: '0 0 0 0 1 1' }
+    alert_rule_test:
+      - alertname: UmbelTurningClientsAway
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a, cause: connect_rate }
+            exp_annotations:
+              summary: 'a turns clients away: connect_rate'
+              action: '`umbel ctl status` explains the cause and its remedy'

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use umbel_actors::{
-    FleetRouter,
+    FleetRouter, caller,
     ports::{self, BoxFuture},
     rpc::{FleetRequest, FleetResponse},
 };
@@ -123,6 +123,15 @@ impl Handler for FleetHandler {
             Ok(verb) => Box::pin(async move { Ok(wire::encode(&router.serve(from, verb).await)) }),
             Err(error) => refused(&error.to_string()),
         }
+    }
+
+    fn request_within(
+        &self,
+        from: NodeId,
+        body: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
+        Box::pin(caller::with_timeout(timeout, self.request(from, body)))
     }
 
     fn notice(&self, from: NodeId, body: Bytes) {

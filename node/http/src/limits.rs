@@ -1,7 +1,8 @@
 //! Limits of the HTTP layer.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use tokio::sync::Semaphore;
 use umbel_actors::LoadShedder;
 
 /// Maximum page size of the API.
@@ -44,7 +45,13 @@ pub struct Limits {
     /// Excess connections are closed without a response, which would consume the resources that
     /// this limit protects.
     pub connections_max: usize,
-    /// Concurrent requests. Excess requests get 503 with `Retry-After`.
+    /// File descriptors that TLS clients borrow until they send a request, so that slow handshakes
+    /// do not fill [`Self::connections_max`].
+    pub spare_descriptors: Arc<Semaphore>,
+    /// The most that one listener borrows. All listeners together leave at least as many free.
+    pub borrowed_descriptors_max: usize,
+    /// Concurrent requests. Excess requests get 503 with `Retry-After`. Requests with a large or
+    /// streamed body have as many slots again.
     pub requests_max: usize,
     /// Concurrent event streams, each of which holds a connection for hours. Excess streams
     /// get 503.
@@ -73,6 +80,8 @@ impl Default for Limits {
             body_bytes_max: 256 * 1024,
             header_bytes_max: 16 * 1024,
             connections_max: 1024,
+            spare_descriptors: Arc::new(Semaphore::new(0)),
+            borrowed_descriptors_max: 0,
             requests_max: 256,
             streams_max: 128,
             quotas: Quotas::default(),

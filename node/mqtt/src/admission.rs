@@ -7,7 +7,11 @@ use std::{
 };
 
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{device::Kind, overload::Load, time::Tick};
+use umbel_core::{
+    device::Kind,
+    overload::{Cause, Load},
+    time::Tick,
+};
 
 use crate::{
     authenticate::{AuthError, Authenticator, ConnectedClient, Credentials, Reauthorization},
@@ -193,6 +197,14 @@ impl Admission for BrokerAdmission {
         self.broker.shedder().rejects(Load::Connections)
     }
 
+    fn has_backlog(&self) -> bool {
+        self.broker.has_connect_backlog()
+    }
+
+    fn record_overload(&self, cause: Cause, count: u64) {
+        self.broker.shedder().record(cause, count);
+    }
+
     fn open(
         self: Arc<Self>,
         connect: Box<Connect>,
@@ -244,8 +256,20 @@ impl SessionDriver for Session {
         Self::wants_input(self)
     }
 
+    fn wants_pings(&self) -> bool {
+        Self::wants_pings(self)
+    }
+
+    fn finish_input(&mut self) {
+        Self::finish_input(self);
+    }
+
     fn on_read(&mut self) {
         self.forget_confirmation();
+    }
+
+    fn on_input_drained(&mut self) {
+        self.reset_shadow_wait();
     }
 
     fn client(&self) -> &str {

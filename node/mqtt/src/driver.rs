@@ -7,7 +7,7 @@ use std::{
 };
 
 use umbel_actors::ports::BoxFuture;
-use umbel_core::time::Tick;
+use umbel_core::{overload::Cause, time::Tick};
 
 use crate::{
     close::Close,
@@ -39,8 +39,19 @@ pub trait SessionDriver: Send + Unpin + Sized + 'static {
     /// Backpressure: returns false while the client has too much unfinished work.
     fn wants_input(&self) -> bool;
 
+    /// Whether backpressure has lasted so long that pings should overtake the waiting packets.
+    fn wants_pings(&self) -> bool {
+        false
+    }
+
+    /// Called when the client has closed its socket. Backpressure would now lose its last packets.
+    fn finish_input(&mut self) {}
+
     /// Called after each read from the socket, before its packets are handled.
     fn on_read(&mut self) {}
+
+    /// Called when all packets that the client has sent so far are handled.
+    fn on_input_drained(&mut self) {}
 
     /// Returns the client ID, for logs.
     fn client(&self) -> &str;
@@ -98,6 +109,14 @@ pub trait Admission: Send + Sync + 'static {
     fn sheds_connection(&self) -> bool {
         false
     }
+
+    /// Whether connects are waiting, so that listeners should start no further ones.
+    fn has_backlog(&self) -> bool {
+        false
+    }
+
+    /// Reports to operators that a listener turns clients away.
+    fn record_overload(&self, _cause: Cause, _count: u64) {}
 
     /// Handles a CONNECT. The CONNACK of a rejection is sent unchanged, unless the rejection is
     /// silent. The server keep-alive in the CONNACK is enforced for every protocol version.

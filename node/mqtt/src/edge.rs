@@ -16,6 +16,7 @@ use crate::{
     metrics::Counters,
     peer::Peer,
     refusal::Refusal,
+    transport::tls::HandshakeLimiter,
 };
 
 /// Admission, limits, counters and the registry of open connections.
@@ -28,8 +29,7 @@ pub struct ServerContext<G> {
     pub(crate) half_open: HalfOpen,
     /// One permit per connection.
     pub(crate) connections: Arc<Semaphore>,
-    /// One permit per concurrent TLS handshake.
-    pub(crate) handshakes: Semaphore,
+    pub(crate) handshakes: HandshakeLimiter,
     log: EventLimiter,
 }
 
@@ -48,7 +48,7 @@ impl<G: Admission> ServerContext<G> {
             registry: Registry::new(),
             half_open: HalfOpen::new(&limits),
             connections: Arc::new(Semaphore::new(limits.connections_max)),
-            handshakes: Semaphore::new(limits.handshakes_max),
+            handshakes: HandshakeLimiter::new(limits.handshakes_max),
             limits,
             log: EventLimiter::new(LOG_INTERVAL, LOG_LINES_MAX),
         })
@@ -64,6 +64,16 @@ impl<G: Admission> ServerContext<G> {
         self.registry.reauthorize_all().await;
     }
 
+    /// Whether a further client would have to wait for this node or for the shard owners.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.handshakes.is_full() || self.admission.has_backlog()
+    }
+
+    /// Returns the permits of the connection limit. Each stands for one file descriptor.
+    pub fn connection_permits(&self) -> Arc<Semaphore> {
+        Arc::clone(&self.connections)
+    }
+
     pub fn open_connections(&self) -> usize {
         self.registry.len()
     }
@@ -76,6 +86,9 @@ impl<G: Admission> ServerContext<G> {
         detail: &dyn fmt::Display,
     ) {
         self.counters.refused(refusal);
+        if let Some(cause) = refusal.overload() {
+            self.admission.record_overload(cause, 1);
+        }
         if refusal == Refusal::Abandoned {
             return; // Load balancer health checks look like this.
         }

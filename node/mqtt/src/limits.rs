@@ -12,7 +12,7 @@ pub struct Limits {
     pub half_open_max: usize,
     /// Half-open connections per source address.
     pub half_open_per_address_max: usize,
-    /// Age after which a half-open connection may be evicted for a new one.
+    /// Idle time after which a half-open connection may be evicted for a new one.
     pub half_open_patience: Duration,
     /// Time from accept to a complete CONNECT, PROXY header, TLS and WebSocket handshake not counted.
     pub connect_timeout: Duration,
@@ -20,11 +20,8 @@ pub struct Limits {
     pub connect_bytes_max: u32,
     /// Time for each of PROXY header, TLS handshake and WebSocket handshake.
     pub handshake_timeout: Duration,
-    /// Concurrent TLS handshakes. A reconnect storm must not starve connected clients.
+    /// TLS handshakes that compute at once. A reconnect storm must not starve connected clients.
     pub handshakes_max: usize,
-    /// Maximum time that a handshake counts against [`Limits::handshakes_max`] while it waits for
-    /// its client.
-    pub handshake_hold: Duration,
     /// Maximum packet size. Checked on the fixed header, before any allocation.
     pub packet_bytes_max: u32,
     /// Timeout for a client that reads none of its pending output.
@@ -45,8 +42,7 @@ impl Default for Limits {
             connect_timeout: Duration::from_secs(30),
             connect_bytes_max: 64 * 1024,
             handshake_timeout: Duration::from_mins(1),
-            handshakes_max: 64,
-            handshake_hold: Duration::from_secs(1),
+            handshakes_max: 32,
             packet_bytes_max: 256 * 1024,
             write_stall: Duration::from_secs(20),
             linger: Duration::from_secs(2),

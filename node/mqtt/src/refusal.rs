@@ -1,5 +1,7 @@
 //! The causes for rejecting a connection before it is established.
 
+use umbel_core::overload::Cause;
+
 use crate::reason::ReasonCode;
 
 macro_rules! refusals {
@@ -54,12 +56,29 @@ refusals! {
     AuthenticationMethod = "authentication_method",
     /// The node is overloaded.
     Busy = "busy",
+    /// Waited too long in the accept queue.
+    QueueTimeout = "queue_timeout",
     Stopping = "stopping",
     /// Any other reason code from the broker.
     Other = "other",
 }
 
 impl Refusal {
+    /// Returns the resource that the listener lacked. `Busy` has several causes, and is reported
+    /// where it arises.
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the other causes are not overload"
+    )]
+    pub(crate) const fn overload(self) -> Option<Cause> {
+        match self {
+            Self::ConnectionLimit | Self::NoFiles => Some(Cause::ConnectionLimit),
+            Self::HalfOpenLimit | Self::HalfOpenEvicted => Some(Cause::HalfOpenLimit),
+            Self::QueueTimeout => Some(Cause::ConnectRate),
+            _ => None,
+        }
+    }
+
     /// Maps a CONNACK reason code to its cause.
     #[expect(
         clippy::wildcard_enum_match_arm,

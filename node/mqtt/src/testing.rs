@@ -17,6 +17,7 @@ use tokio::{
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_core::{
     message::{Message, Qos},
+    overload::Cause,
     time::{Tick, Timestamp},
 };
 
@@ -63,6 +64,14 @@ pub(crate) struct Script {
     pub(crate) end: Option<Close>,
     /// Sessions do not want input.
     pub(crate) is_busy: bool,
+    /// Busy sessions still answer pings.
+    pub(crate) wants_pings: bool,
+    /// Listeners see a congested node.
+    pub(crate) has_backlog: bool,
+    /// Causes that listeners reported.
+    pub(crate) overloads: Vec<Cause>,
+    /// A CONNECT waits until its client leaves.
+    pub(crate) waits_for_departure: bool,
     /// Rejects CONNECT with this code.
     pub(crate) refusal: Option<ReasonCode>,
     /// Rejects without a CONNACK.
@@ -131,6 +140,14 @@ impl TestAdmission {
 impl Admission for TestAdmission {
     type Session = TestSession;
 
+    fn has_backlog(&self) -> bool {
+        self.0.lock().has_backlog
+    }
+
+    fn record_overload(&self, cause: Cause, _count: u64) {
+        self.0.lock().overloads.push(cause);
+    }
+
     fn open(
         self: Arc<Self>,
         connect: Box<Connect>,
@@ -143,6 +160,9 @@ impl Admission for TestAdmission {
                 script.peers.push(peer);
                 script.refusal
             });
+            if self.change(|script| script.waits_for_departure) {
+                umbel_actors::caller::departure().cancelled().await;
+            }
             if let Some(reason) = refusal {
                 let is_silent = self.change(|script| script.is_silent);
                 let ack = ConnAck::refused(reason);
@@ -171,6 +191,10 @@ pub(crate) struct TestSession {
 impl SessionDriver for TestSession {
     fn take_reauthorization_request(&self) -> bool {
         std::mem::take(&mut self.admission.0.lock().is_summoned)
+    }
+
+    fn wants_pings(&self) -> bool {
+        self.admission.0.lock().wants_pings
     }
 
     fn client(&self) -> &'static str {

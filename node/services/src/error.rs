@@ -257,7 +257,9 @@ impl ServiceError {
 impl From<Refused> for ServiceError {
     fn from(refused: Refused) -> Self {
         let (kind, detail) = match refused {
-            Refused::Overloaded => (Kind::Overloaded, "the shard of this device is overloaded"),
+            Refused::Overloaded | Refused::SessionLimit => {
+                (Kind::Overloaded, "the shard of this device is overloaded")
+            },
             Refused::TooManyInFlight => (
                 Kind::TooManyRequests,
                 "too many requests in flight for this device",

@@ -73,7 +73,7 @@ pub(super) async fn ensure_identity(
     }));
     let shown = Arc::clone(&status);
     let reason = move || shown.lock().reason.clone();
-    let servers = WaitingServers::start(config, WaitingFor::Cluster, reason, metrics).await?;
+    let servers = WaitingServers::start(config, WaitingFor::Cluster, reason, metrics)?;
     let on_wait = |reason: String| status.lock().update(reason);
     let result = join_or_found(config, (link, settings), clock, &on_wait).await;
     servers.stop().await;

@@ -29,7 +29,7 @@ pub(super) async fn wait(
     }
     let shown = Arc::clone(space);
     let reason = move || shown.status_message();
-    let servers = WaitingServers::start(config, WaitingFor::DiskSpace, reason, metrics).await?;
+    let servers = WaitingServers::start(config, WaitingFor::DiskSpace, reason, metrics)?;
     let mut logged_at: Option<Instant> = None;
     while !space.admits(WritePurpose::Maintenance) {
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {

@@ -2,10 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use tokio::{
-    net::TcpListener,
-    sync::{mpsc, watch},
-};
+use tokio::sync::{mpsc, watch};
 use umbel_http::{
     Control, Router,
     auth::Guard,
@@ -63,7 +60,7 @@ pub(super) struct Backends {
 
 impl NodeListeners {
     /// Opens HTTP first, so that health checks work during a connection storm.
-    pub(super) async fn start(config: &Config, backends: Backends) -> Result<Self, StartError> {
+    pub(super) fn start(config: &Config, backends: &Backends) -> Result<Self, StartError> {
         let mut tls = TlsListeners::new(
             config,
             backends.services.identity.authorities(),
@@ -74,26 +71,20 @@ impl NodeListeners {
             .services
             .identity
             .set_jit_provisioner(Arc::new(counter.clone()));
-        let (limits, mqtt_connections) = connection_limits(config, &backends.services);
+        let (limits, mqtt) = connection_limits(config, &backends.services);
         backends
             .services
             .identity
             .set_gatekeeper(&backends.gatekeeper);
-        let api = start_api(config, &backends, &limits).await?;
-        let monitoring = start_monitoring(config, &backends, &limits).await?;
-        let secure = start_secure_api(config, &backends, &mut tls, &limits).await?;
+        let api = start_api(config, backends, &limits)?;
+        let monitoring = start_monitoring(config, backends, &limits)?;
+        let secure = start_secure_api(config, backends, &mut tls, &limits)?;
         let (https, shared) = mpsc::channel(SHARED_BACKLOG);
-        let aws = start_aws(config, &backends, &mut tls, &limits, shared).await?;
-        let f2 = start_f2_certificates(config, &backends, &limits).await?;
+        let aws = start_aws(config, backends, &mut tls, &limits, shared)?;
+        let f2 = start_f2_certificates(config, backends, &limits)?;
         backends.services.broker.set_provisioning(Arc::new(counter));
 
-        let mqtt = start_mqtt(
-            config,
-            &backends.services,
-            &mut tls,
-            mqtt_connections,
-            &https,
-        )?;
+        let mqtt = start_mqtt(config, &mqtt, &mut tls, &https)?;
         let listeners = mqtt.addresses().iter();
         let mut endpoints = Endpoints {
             listeners: listeners
@@ -110,8 +101,7 @@ impl NodeListeners {
             .services
             .issuer
             .set_bound_ports(&endpoints.listeners, endpoints.api);
-        let camera =
-            start_cameras(config, &backends.services, &endpoints, &mut tls, &limits).await?;
+        let camera = start_cameras(config, &backends.services, &endpoints, &mut tls, &limits)?;
         endpoints.camera = camera.as_ref().map(Server::local_addr);
         Ok(Self {
             mqtt,
@@ -159,8 +149,11 @@ impl NodeListeners {
     }
 }
 
-/// Returns the limits of HTTP, and the number of MQTT connections, that fit the limit on open files.
-fn connection_limits(config: &Config, services: &Services) -> (umbel_http::Limits, usize) {
+/// Divides the open files between HTTP and MQTT. Returns the limits of HTTP and the MQTT context.
+fn connection_limits(
+    config: &Config,
+    services: &Services,
+) -> (umbel_http::Limits, Arc<ServerContext<BrokerAdmission>>) {
     let limits = umbel_http::Limits::default();
     let wanted = ConnectionLimits {
         mqtt: config.mqtt.max_connections,
@@ -175,14 +168,26 @@ fn connection_limits(config: &Config, services: &Services) -> (umbel_http::Limit
         + u64::from(config.cameras.is_some())
         + u64::from(has_shared_port);
     let connections = open_files::raise_limit(wanted, servers);
+
+    let admission = BrokerAdmission::new(
+        Arc::clone(&services.broker),
+        Arc::clone(&services.identity) as _,
+    );
+    let mqtt = ServerContext::new(
+        Arc::new(admission),
+        Arc::clone(&services.clock),
+        mqtt_limits(&config.mqtt, connections.mqtt),
+    );
     let limits = umbel_http::Limits {
         connections_max: connections.http,
+        spare_descriptors: mqtt.connection_permits(),
+        borrowed_descriptors_max: config.mqtt.half_open_max.min(connections.mqtt / 4),
         quotas: config.quotas.http,
         shedder: services.broker.shedder().clone(),
         faces_prefix: config.events.path_prefix.clone(),
         ..limits
     };
-    (limits, connections.mqtt)
+    (limits, mqtt)
 }
 
 /// Returns the limits of the plain HTTP API, which accepts only local host names unless it is open
@@ -194,7 +199,7 @@ pub(super) fn api_limits(http: config::Http, limits: &umbel_http::Limits) -> umb
     }
 }
 
-async fn start_api(
+fn start_api(
     config: &Config,
     backends: &Backends,
     limits: &umbel_http::Limits,
@@ -209,11 +214,11 @@ async fn start_api(
         &limits,
         backends.stopping.clone(),
     );
-    let server = serve(http.bind, router, ListenerRole::Api, None, &limits).await?;
+    let server = serve(http.bind, router, ListenerRole::Api, None, &limits)?;
     Ok(Some(server))
 }
 
-async fn start_monitoring(
+fn start_monitoring(
     config: &Config,
     backends: &Backends,
     limits: &umbel_http::Limits,
@@ -230,13 +235,17 @@ async fn start_monitoring(
         &limits,
         backends.stopping.clone(),
     );
-    Ok(Some(
-        serve(bind, router, ListenerRole::Monitoring, None, &limits).await?,
-    ))
+    Ok(Some(serve(
+        bind,
+        router,
+        ListenerRole::Monitoring,
+        None,
+        &limits,
+    )?))
 }
 
 /// Starts the authenticated HTTPS API.
-async fn start_secure_api(
+fn start_secure_api(
     config: &Config,
     backends: &Backends,
     listeners: &mut TlsListeners,
@@ -254,7 +263,7 @@ async fn start_secure_api(
         backends.stopping.clone(),
     );
     let tls = listeners.api()?;
-    let server = serve(api.bind, router, ListenerRole::SecureApi, Some(tls), limits).await?;
+    let server = serve(api.bind, router, ListenerRole::SecureApi, Some(tls), limits)?;
     Ok(Some(server))
 }
 
@@ -265,7 +274,7 @@ struct AwsServers {
     shared_port: Option<Server>,
 }
 
-async fn start_aws(
+fn start_aws(
     config: &Config,
     backends: &Backends,
     listeners: &mut TlsListeners,
@@ -290,13 +299,18 @@ async fn start_aws(
         .map(|listener| Server::start_shared(shared, listener.bind, router.clone(), limits));
     if let Some(aws) = &config.aws {
         let tls = listeners.aws(backends.services.identity.accepts_registered())?;
-        servers.own_port =
-            Some(serve(aws.bind, router, ListenerRole::Aws, Some(tls), limits).await?);
+        servers.own_port = Some(serve(
+            aws.bind,
+            router,
+            ListenerRole::Aws,
+            Some(tls),
+            limits,
+        )?);
     }
     Ok(servers)
 }
 
-async fn start_f2_certificates(
+fn start_f2_certificates(
     config: &Config,
     backends: &Backends,
     limits: &umbel_http::Limits,
@@ -317,26 +331,18 @@ async fn start_f2_certificates(
         ListenerRole::F2Certificates,
         None,
         &limits,
-    )
-    .await?;
+    )?;
     Ok(Some(server))
 }
 
 /// Opens the MQTT listeners. Only gateways have any.
 fn start_mqtt(
     config: &Config,
-    services: &Services,
+    edge: &Arc<ServerContext<BrokerAdmission>>,
     tls: &mut TlsListeners,
-    connections_max: usize,
     https: &mpsc::Sender<SharedConnection>,
 ) -> Result<Listeners<BrokerAdmission>, StartError> {
-    let limits = mqtt_limits(&config.mqtt, connections_max);
-    let admission = BrokerAdmission::new(
-        Arc::clone(&services.broker),
-        Arc::clone(&services.identity) as _,
-    );
-    let edge = ServerContext::new(Arc::new(admission), Arc::clone(&services.clock), limits);
-    let judging = Arc::clone(&edge);
+    let judging = Arc::clone(edge);
     let runtime = tokio::runtime::Handle::current();
     tls.set_reauthorize_hook(move || {
         let edge = Arc::clone(&judging);
@@ -347,7 +353,7 @@ fn start_mqtt(
     let wanted = wanted
         .map(|listener| listener_config(listener, tls, https))
         .collect::<Result<_, _>>()?;
-    Ok(listener::start(wanted, &edge)?)
+    Ok(listener::start(wanted, edge)?)
 }
 
 fn mqtt_limits(mqtt: &config::Mqtt, connections_max: usize) -> Limits {
@@ -358,6 +364,8 @@ fn mqtt_limits(mqtt: &config::Mqtt, connections_max: usize) -> Limits {
         connect_timeout: mqtt.connect_timeout,
         connect_bytes_max: mqtt.max_connect_size,
         handshake_timeout: mqtt.handshake_timeout,
+        // Keeps each thread busy for a few milliseconds.
+        handshakes_max: 16 * crate::threads::count(),
         packet_bytes_max: mqtt.max_packet_size,
         write_stall: mqtt.write_timeout,
         ..Limits::default()
@@ -365,7 +373,7 @@ fn mqtt_limits(mqtt: &config::Mqtt, connections_max: usize) -> Limits {
 }
 
 /// Opens a port for HTTP.
-pub(super) async fn serve(
+pub(super) fn serve(
     bind: SocketAddr,
     router: Router,
     role: ListenerRole,
@@ -376,7 +384,7 @@ pub(super) async fn serve(
         address: bind,
         source,
     };
-    let listener = TcpListener::bind(bind).await.map_err(at)?;
+    let listener = listener::listen(bind).map_err(at)?;
     let name = match role {
         ListenerRole::Api => "http",
         ListenerRole::SecureApi => "api",
@@ -438,7 +446,7 @@ fn listener_config(
 
 /// Opens the camera listener, if configured. MQTT must be bound first, because its port is
 /// advertised to cameras.
-async fn start_cameras(
+fn start_cameras(
     config: &Config,
     services: &Arc<Services>,
     at: &Endpoints,
@@ -467,7 +475,5 @@ async fn start_cameras(
     let cameras = CameraService::new(Arc::clone(services), settings, ca);
     let router = camera_port::router(cameras, limits.shedder.clone());
     let tls = tls.camera(is_tls12_only)?;
-    serve(bind, router, ListenerRole::Camera, Some(tls), limits)
-        .await
-        .map(Some)
+    serve(bind, router, ListenerRole::Camera, Some(tls), limits).map(Some)
 }

@@ -210,6 +210,7 @@ impl Health {
     /// Refreshes and renders the Prometheus metrics.
     pub(super) fn render(&self) -> String {
         self.broker.record_metrics();
+        self.broker.shedder().record_metrics();
         self.readiness.record();
         process::record();
         self.metrics.render()

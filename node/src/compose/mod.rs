@@ -61,6 +61,8 @@ use crate::{clock::SystemClock, config::Config, datadir, membership, renewal, wa
 
 pub(crate) use self::{
     disk::OfflineStore,
+    open_files::mqtt_descriptors,
+    process::memory_limit_bytes,
     tls::{TlsListeners, count_reload},
 };
 pub use self::{endpoints::Endpoints, error::StartError};
@@ -134,7 +136,7 @@ impl Node {
             stopping: health.stopping(),
         };
         let early = start_message_tasks(&services, &cluster);
-        let mut edges = match NodeListeners::start(config, backends).await {
+        let mut edges = match NodeListeners::start(config, &backends) {
             Ok(edges) => edges,
             Err(error) => {
                 let abort = abort_startup(&health, engine, cluster, disk, config.node.drain);

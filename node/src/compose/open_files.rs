@@ -10,6 +10,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const RESERVED_FILES: u64 = 256;
 /// Each HTTP server gets at most the remaining descriptors divided by this.
 const HTTP_SHARE: u64 = 8;
+/// The plain API, the HTTPS API, the AWS API, the camera port and the shared port.
+const HTTP_SERVERS_MAX: u64 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ConnectionLimits {
@@ -44,6 +46,16 @@ pub(super) fn raise_limit(wanted: ConnectionLimits, servers: u64) -> ConnectionL
         );
     }
     allowed
+}
+
+/// Returns the descriptors that the hard limit leaves for MQTT, if every HTTP server runs.
+pub(crate) fn mqtt_descriptors() -> usize {
+    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    let wanted = ConnectionLimits {
+        mqtt: usize::MAX,
+        http: umbel_http::Limits::default().connections_max,
+    };
+    allocate_descriptors(files, wanted, HTTP_SERVERS_MAX).mqtt
 }
 
 fn allocate_descriptors(files: u64, wanted: ConnectionLimits, servers: u64) -> ConnectionLimits {

@@ -60,7 +60,7 @@ pub(super) fn anonymous_bytes() -> Option<u64> {
 }
 
 /// The lowest of the machine's memory, the cgroup limits above the process and the configured limit.
-pub(super) fn memory_limit_bytes(configured: Option<u64>) -> Option<u64> {
+pub(crate) fn memory_limit_bytes(configured: Option<u64>) -> Option<u64> {
     let machine = field::<u64>("/proc/meminfo", "MemTotal:").map(|kib| kib * 1024);
     let cgroup = Cgroup::of_process().and_then(|group| group.lowest_limit());
     [machine, cgroup, configured].into_iter().flatten().min()

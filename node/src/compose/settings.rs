@@ -153,8 +153,12 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
         config.cluster.timeout_scale,
         umbel_actors::Config::default(),
     );
+    let memory = super::memory_limit_bytes(config.memory.limit).unwrap_or(0);
+    // A remembered request ID takes about 100 bytes.
+    let request_ids = usize::try_from(memory / 4096).unwrap_or(usize::MAX);
     umbel_actors::Config {
         timeout_scale,
+        request_ids_max: request_ids.max(defaults.request_ids_max),
         resync_within: timeout_scale.apply(defaults.resync_within),
         connect_within: Timing::default().scaled(timeout_scale).deadline * 3 / 4,
         configurations_per_second: config.configurations.devices_per_second,

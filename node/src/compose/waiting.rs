@@ -20,7 +20,7 @@ const GRACE: Duration = Duration::from_secs(1);
 pub(super) struct WaitingServers(Vec<Server>);
 
 impl WaitingServers {
-    pub(super) async fn start(
+    pub(super) fn start(
         config: &Config,
         cause: WaitingFor,
         reason: impl Fn() -> String + Send + Sync + 'static,
@@ -46,7 +46,7 @@ impl WaitingServers {
             .map(|bind| (bind, ListenerRole::Monitoring));
         let mut servers = Vec::new();
         for (bind, role) in http.into_iter().chain(monitoring) {
-            servers.push(edges::serve(bind, router.clone(), role, None, &limits).await?);
+            servers.push(edges::serve(bind, router.clone(), role, None, &limits)?);
         }
         Ok(Self(servers))
     }

@@ -132,6 +132,12 @@ pub fn load(
     if path.is_none() && raw.listener.is_empty() {
         raw.listener.push(raw::Listener::loopback_default());
     }
+    let memory = crate::compose::memory_limit_bytes(raw.memory.limit.map(|size| size.0));
+    super::mqtt::derive_limits(
+        &mut raw.mqtt,
+        memory.unwrap_or(0),
+        crate::compose::mqtt_descriptors(),
+    );
     let mut config = resolve::resolve(&raw).map_err(|error| with_origin(error, path, &origins))?;
     config.own = configured_resources(&raw, path);
     Ok(LoadedConfig {

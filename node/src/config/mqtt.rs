@@ -9,6 +9,12 @@ use super::{
     resolve::{invalid_value, positive, size},
 };
 
+// The lowest derived limits. They were the fixed defaults of release 0.3.
+const CONNECTIONS_MIN: usize = 18_000;
+const HALF_OPEN_MIN: usize = 4_096;
+const PER_ADDRESS_MIN: usize = 1_024;
+const SESSIONS_MIN: usize = 200_000;
+
 /// See `[mqtt]`.
 #[derive(Clone, Debug)]
 pub struct Mqtt {
@@ -35,6 +41,23 @@ pub struct Mqtt {
     pub retained_bytes_max: usize,
 }
 
+/// Sets the unset limits that follow from the node's memory, in bytes, and from the file descriptors
+/// that MQTT may use.
+pub(super) fn derive_limits(raw: &mut raw::Mqtt, memory: u64, descriptors: usize) {
+    let one_per_kib = |kib: u64| usize::try_from(memory / (kib * 1024)).unwrap_or(usize::MAX);
+    // A connection with mutual TLS takes 20 KB, and the node sheds load from 80% of its memory.
+    let connections = one_per_kib(32).min(descriptors).max(CONNECTIONS_MIN);
+    let connections = *raw.max_connections.get_or_insert(connections);
+    // A client can make the node buffer 64 KiB each of its handshake and of its CONNECT.
+    let half_open = one_per_kib(256).min(connections).max(HALF_OPEN_MIN);
+    let half_open = *raw.half_open_max.get_or_insert(half_open);
+
+    let per_address = (half_open / 2).max(PER_ADDRESS_MIN);
+    raw.half_open_per_address_max.get_or_insert(per_address);
+    let sessions = one_per_kib(8).max(connections).max(SESSIONS_MIN);
+    raw.sessions_max.get_or_insert(sessions);
+}
+
 pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
     let max_packet_size = packet("mqtt.max_packet_size", raw.max_packet_size.0)?;
     let max_connect_size = packet("mqtt.max_connect_size", raw.max_connect_size.0)?;
@@ -51,11 +74,17 @@ pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
     Ok(Mqtt {
         max_packet_size,
         max_connect_size,
-        max_connections: positive("mqtt.max_connections", raw.max_connections)?,
-        half_open_max: positive("mqtt.half_open_max", raw.half_open_max)?,
+        max_connections: positive(
+            "mqtt.max_connections",
+            raw.max_connections.unwrap_or(CONNECTIONS_MIN),
+        )?,
+        half_open_max: positive(
+            "mqtt.half_open_max",
+            raw.half_open_max.unwrap_or(HALF_OPEN_MIN),
+        )?,
         half_open_per_address_max: positive(
             "mqtt.half_open_per_address_max",
-            raw.half_open_per_address_max,
+            raw.half_open_per_address_max.unwrap_or(PER_ADDRESS_MIN),
         )?,
         handshake_timeout: positive("mqtt.handshake_timeout", raw.handshake_timeout.0)?,
         connect_timeout: positive("mqtt.connect_timeout", raw.connect_timeout.0)?,
@@ -65,7 +94,10 @@ pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
         receive_maximum: positive("mqtt.receive_maximum", raw.receive_maximum)?,
         topic_alias_maximum: raw.topic_alias_maximum,
         subscriptions_max: positive("mqtt.subscriptions_max", raw.subscriptions_max)?,
-        sessions_max: positive("mqtt.sessions_max", raw.sessions_max)?,
+        sessions_max: positive(
+            "mqtt.sessions_max",
+            raw.sessions_max.unwrap_or(SESSIONS_MIN),
+        )?,
         topic_bytes_max: positive("mqtt.topic_bytes_max", raw.topic_bytes_max)?,
         topic_levels_max: positive("mqtt.topic_levels_max", raw.topic_levels_max)?,
         sys_interval: raw.sys_interval.0,
@@ -87,9 +119,32 @@ fn packet(key: &str, bytes: u64) -> Result<u32, ConfigError> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Mqtt, String> {
-        let raw: raw::Mqtt = toml::from_str(text).expect("known keys");
+    fn read_on(text: &str, memory: u64, descriptors: usize) -> Result<Mqtt, String> {
+        let mut raw: raw::Mqtt = toml::from_str(text).expect("known keys");
+        derive_limits(&mut raw, memory, descriptors);
         resolve(&raw).map_err(|error| error.to_string())
+    }
+
+    fn read(text: &str) -> Result<Mqtt, String> {
+        read_on(text, 1 << 30, 20_000)
+    }
+
+    #[test]
+    fn default_limits_fit_the_sizing_table_with_one_node_down() {
+        for (devices, gateways, gib) in [(10_000, 3, 1), (100_000, 3, 2), (1_000_000, 6, 8)] {
+            // The kernel keeps some of a machine's memory.
+            let limits = read_on("", (gib << 30) / 10 * 9, 1 << 20).unwrap();
+            assert!(limits.max_connections * (gateways - 1) >= devices);
+            assert!(limits.sessions_max * 2 >= devices);
+        }
+    }
+
+    #[test]
+    fn open_files_bound_the_defaults_and_a_configured_limit_wins() {
+        let limits = read_on("sessions_max = 5", 64 << 30, 60_000).unwrap();
+        assert_eq!(limits.max_connections, 60_000);
+        assert_eq!(limits.half_open_per_address_max, 30_000);
+        assert_eq!(limits.sessions_max, 5);
     }
 
     #[test]

@@ -156,12 +156,15 @@ section!(
         max_packet_size: Size = kib(160),
         /// Maximum size of a CONNECT packet, including client ID, will, user name, password or token, and properties.
         max_connect_size: Size = kib(64),
-        /// Maximum number of connections to this node.
-        max_connections: usize = 18_000,
-        /// Maximum total number of connections that have not sent a CONNECT yet.
-        half_open_max: usize = 4096,
-        /// Maximum number of connections from one IP address that have not sent a CONNECT yet.
-        half_open_per_address_max: usize = 1024,
+        /// Maximum number of connections to this node. Default: one per 32 KiB of memory, at least 18,000. The open file limit
+        /// can lower it.
+        max_connections: Option<usize> = None,
+        /// Maximum total number of connections that have not sent a CONNECT yet. Default: one per 256 KiB of memory, up to
+        /// `max_connections` and at least 4,096.
+        half_open_max: Option<usize> = None,
+        /// Maximum number of connections from one IP address that have not sent a CONNECT yet. Default: half of `half_open_max`,
+        /// at least 1,024.
+        half_open_per_address_max: Option<usize> = None,
         /// Timeout for each of the PROXY header, the TLS handshake and the WebSocket handshake. Small devices need 30 s for TLS.
         handshake_timeout: Span = seconds(60),
         /// Timeout for receiving a complete CONNECT after the handshakes.
@@ -178,8 +181,9 @@ section!(
         topic_alias_maximum: u16 = 16,
         /// Maximum number of subscriptions per session.
         subscriptions_max: usize = 10_000,
-        /// Maximum number of sessions on this node, connected or not.
-        sessions_max: usize = 200_000,
+        /// Number of sessions on this node, connected or not, at which it rejects new ones. Existing sessions can always resume.
+        /// Default: one per 8 KiB of memory, at least 200,000 and `max_connections`.
+        sessions_max: Option<usize> = None,
         /// Maximum length of a topic or topic filter, in bytes.
         topic_bytes_max: usize = 1024,
         /// Maximum number of levels in a topic or topic filter, up to 128.

@@ -5,10 +5,12 @@ use std::{
     time::Duration,
 };
 
+use tokio::{sync::watch, time::sleep};
 use umbel_core::{
     cluster::Release,
     device::Presence,
     ids::{NodeId, SessionEpoch},
+    shadow::Verb,
 };
 use umbel_storage::nodes::Reachability;
 
@@ -20,7 +22,9 @@ use crate::{
     },
     ports::Clock as _,
     rpc::{FleetRequest, FleetResponse},
-    tests::{client, connect_request, count, eventually, let_timers_fire},
+    tests::{
+        client, connect_request, count, device, eventually, let_timers_fire, request, version,
+    },
 };
 
 /// Connects three clients of one shard: two to node 1 and one to node 2. Node 3 owns the shard.
@@ -196,4 +200,30 @@ async fn a_leader_without_a_lease_keeps_its_recovered_state() {
         of.recovered_term().is_none()
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_request_is_resent_to_a_new_owner_but_not_to_a_slow_one() {
+    let net = TestCluster::new(3).await;
+    tokio::time::pause();
+    let (_release, delay) = watch::channel(false);
+    net.set_rpc_filter(move |label| match label {
+        "shadow" => RpcOutcome::Delayed(delay.clone()),
+        _ => RpcOutcome::Delivered,
+    });
+    let router = net.router(1);
+    let update = tokio::spawn(async move {
+        let update = request(Verb::Update, r#"{"state":{"desired":{"a":1}}}"#);
+        router.shadow_with_long_timeout(&device("d"), update).await
+    });
+
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(net.rpc_count("shadow"), 1);
+
+    net.clear_rpc_filter();
+    net.set_all_owners(Some(2));
+    assert_eq!(
+        version(&update.await.expect("no panic").expect("served")),
+        1
+    );
 }

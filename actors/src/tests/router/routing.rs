@@ -1,6 +1,9 @@
 //! Requests reach the shard owner, and changes are applied once.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use umbel_core::{
     cluster::Release,
@@ -15,10 +18,7 @@ use super::{
     super::{client, connect_request, count, device, eventually, request, version, will},
     net::{SHARDS, TestCluster, shard},
 };
-use crate::{
-    EditError, Filter, Refused,
-    bookkeeping::deduplication::{REMEMBERED_MAX, WINDOW},
-};
+use crate::{EditError, Filter, Refused, bookkeeping::deduplication::WINDOW};
 
 async fn update(net: &TestCluster, node: u64, id: &str) -> Result<Reply, Refused> {
     let body = r#"{"state":{"desired":{"a":1}},"clientToken":"t"}"#;
@@ -207,19 +207,41 @@ async fn a_client_gets_503_only_if_its_update_was_not_applied() {
 }
 
 #[tokio::test]
-async fn a_full_deduplication_table_rejects_updates_with_503_until_rows_expire() {
+async fn a_full_deduplication_table_answers_retries_and_rejects_new_updates_until_rows_expire() {
+    let net = TestCluster::new(2).await;
+    let common = Arc::clone(&net.router(2).0.fleet.common);
+    let limit = common.config.request_ids_max;
+    common.request_ids.fetch_add(limit - 1, Ordering::Relaxed);
+
+    net.lose_next("shadow", || {});
+    assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 1);
+    assert_eq!(update(&net, 1, "d").await, Err(Refused::Overloaded));
+    assert_eq!(rejection_codes(&net), [Some(503)]);
+
+    net.clock.advance(WINDOW * 2);
+    eventually("rows expire", || {
+        common.request_ids.load(Ordering::Relaxed) < limit
+    })
+    .await;
+    assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 2);
+}
+
+#[tokio::test]
+async fn one_shard_can_use_the_request_ids_of_the_whole_node() {
     let net = TestCluster::new(2).await;
     let owner = net.router(2);
     let fleet = &owner.0.fleet;
     let applied = &fleet.shard(&client("d")).applied;
-    for _ in 0..REMEMBERED_MAX {
+    for _ in 0..50_000 {
         applied.insert(owner.0.new_call().id, fleet.common.clock.tick());
     }
-    assert_eq!(update(&net, 1, "d").await, Err(Refused::Overloaded));
-    assert_eq!(rejection_codes(&net), [Some(503)]);
-    net.clock.advance(WINDOW);
-    eventually("rows expire", || !applied.is_full()).await;
-    assert_eq!(version(&update(&net, 1, "d").await.expect("served")), 1);
+    update(&net, 1, "d").await.expect("served");
+
+    net.clock.advance(WINDOW * 2);
+    eventually("rows expire", || {
+        fleet.common.request_ids.load(Ordering::Relaxed) == 0
+    })
+    .await;
 }
 
 fn rejection_codes(net: &TestCluster) -> Vec<Option<u64>> {

@@ -175,7 +175,7 @@ impl DeliveryTask {
         let begun = self
             .to
             .dispatch
-            .request(self.from, self.service, body)
+            .request(self.from, self.service, body, within)
             .await;
         let reply = self.reply(sender, place);
         match begun {

@@ -12,7 +12,10 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::Instant,
+};
 use umbel_core::ids::NodeId;
 use umbel_storage::PeerError;
 
@@ -57,6 +60,7 @@ struct Queue {
 /// A queued frame, with the response channel if it is a request.
 struct QueuedFrame {
     frame: Frame,
+    since: Instant,
     weight: usize,
     asker: Option<oneshot::Sender<RpcResult>>,
 }
@@ -138,6 +142,7 @@ impl Outbox {
         state.push(
             service,
             QueuedFrame {
+                since: Instant::now(),
                 frame,
                 weight,
                 asker: None,
@@ -184,6 +189,7 @@ impl Outbox {
         state.push(
             service,
             QueuedFrame {
+                since: Instant::now(),
                 frame,
                 weight,
                 asker,
@@ -292,13 +298,16 @@ impl Outbox {
             if asks && full {
                 return None;
             }
-            let next = queue.waiting.pop_front()?;
+            let mut next = queue.waiting.pop_front()?;
             queue.bytes = queue.bytes.saturating_sub(next.weight);
             if given_up {
                 self.meters.queued.decrement(1.0);
                 continue;
             }
-            if let (Some(asker), Frame::Request { id, .. }) = (next.asker, &next.frame) {
+            if let (Some(asker), Frame::Request { id, within, .. }) = (next.asker, &mut next.frame)
+            {
+                // The peer skips a request that has too little time left.
+                *within = within.saturating_sub(next.since.elapsed());
                 queue.under_way += 1;
                 queue.under_way_bytes += next.weight;
                 state.asked.insert(

@@ -167,7 +167,12 @@ impl InboundPeer {
             reply.send(Outcome::Busy);
             return;
         }
-        match self.shared.dispatch.request(self.from, service, body).await {
+        match self
+            .shared
+            .dispatch
+            .request(self.from, service, body, within)
+            .await
+        {
             FirstPoll::Ended(outcome) => reply.send(outcome),
             FirstPoll::Running(future) => {
                 let allowed = within.saturating_add(limits.overtime);

@@ -69,7 +69,11 @@ impl Audit {
         stop: watch::Receiver<bool>,
     ) -> Arc<Self> {
         let reserves = limits.quotas.reserved_requests.saturating_mul(2);
-        let slots = limits.requests_max.saturating_add(reserves);
+        // Uploads have their own request slots.
+        let slots = limits
+            .requests_max
+            .saturating_add(reserves)
+            .saturating_mul(2);
         Arc::new(Self {
             journal: AuditWriter::start(services, stop),
             changes: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),

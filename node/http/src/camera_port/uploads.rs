@@ -26,7 +26,7 @@ use super::{
 use crate::{
     api::PathParams,
     problem::{Kind, Problem},
-    server::layers,
+    server::{body::drain_body, layers},
 };
 
 const SOURCE: &str = "x-amz-meta-sourceid";
@@ -310,7 +310,7 @@ async fn finish_upload<T>(
         tracing::info!(camera, why, "camera upload not stored");
         // Do not drain the body of a client that waits for `100 Continue` or has timed out.
         if !headers.contains_key(header::EXPECT) && problem.kind != Kind::RequestTimeout {
-            drop(timeout(IDLE_TIMEOUT, layers::drain_body(body)).await);
+            drop(timeout(IDLE_TIMEOUT, drain_body(body)).await);
         }
     }
     outcome

@@ -1,5 +1,5 @@
 //! Tracks a listener's connections by caller, so that a full listener can evict one from a caller
-//! above its quota.
+//! above its quota, or close an idle one.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -16,10 +16,22 @@ use tokio::{
 /// A younger connection is never closed. Otherwise, in a storm of connects from one address, no handshake would finish.
 const AGE_MIN: Duration = Duration::from_secs(1);
 
+/// A full listener closes a connection that has not sent a whole request head in this time (slowloris).
+const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(4);
+
 struct Entry {
+    has_request: bool,
     caller: Arc<str>,
     since: Instant,
-    evicted: Arc<Notify>,
+    /// When the last response began. `None` before that, and while a handler runs or streams.
+    idle_since: Option<Instant>,
+    signals: Arc<Signals>,
+}
+
+#[derive(Default)]
+struct Signals {
+    evicted: Notify,
+    retired: Notify,
 }
 
 /// Open connections, the oldest first.
@@ -33,23 +45,25 @@ pub(crate) struct ConnectionHandle(Arc<Registration>);
 struct Registration {
     seats: ConnectionTable,
     number: u64,
-    evicted: Arc<Notify>,
+    signals: Arc<Signals>,
 }
 
 impl ConnectionTable {
     /// Registers a connection. It counts for `address` until its first request names a caller.
     pub(super) fn add(&self, number: u64, address: &str) -> ConnectionHandle {
-        let evicted = Arc::new(Notify::new());
+        let signals = Arc::default();
         let entry = Entry {
             caller: address.into(),
             since: Instant::now(),
-            evicted: Arc::clone(&evicted),
+            has_request: false,
+            idle_since: None,
+            signals: Arc::clone(&signals),
         };
         self.0.lock().insert(number, entry);
         ConnectionHandle(Arc::new(Registration {
             seats: self.clone(),
             number,
-            evicted,
+            signals,
         }))
     }
 
@@ -65,9 +79,44 @@ impl ConnectionTable {
         // It may have closed meanwhile, or turned out to belong to another caller.
         let victim = self.oldest_above(quota).filter(|(now, _)| *now == number);
         if let Some(entry) = victim.and_then(|_| self.0.lock().remove(&number)) {
-            entry.evicted.notify_one();
+            entry.signals.evicted.notify_one();
         }
         true
+    }
+
+    /// Ends keep-alive on the connection that has been idle the longest. Returns whether there was one. Waits like
+    /// [`Self::evict`], because a client that has just got a response is likely to send its next request.
+    pub(super) async fn retire_idle(&self) -> bool {
+        let Some((since, number)) = self.longest_idle() else {
+            return false;
+        };
+        if since.elapsed() < AGE_MIN {
+            sleep_until(since + AGE_MIN).await;
+        }
+        if let Some(entry) = self.0.lock().get_mut(&number) {
+            entry.idle_since = None;
+            entry.signals.retired.notify_one();
+        }
+        true
+    }
+
+    /// Closes the oldest connection whose first request is overdue. Returns whether there was one.
+    pub(super) fn evict_stalled(&self) -> bool {
+        let now = Instant::now();
+        let is_stalled = |_: &u64, entry: &mut Entry| {
+            !entry.has_request && now - entry.since >= FIRST_REQUEST_WITHIN
+        };
+        let stalled = self.0.lock().extract_if(.., is_stalled).next();
+        stalled
+            .inspect(|(_, entry)| entry.signals.evicted.notify_one())
+            .is_some()
+    }
+
+    fn longest_idle(&self) -> Option<(Instant, u64)> {
+        let all = self.0.lock();
+        all.iter()
+            .filter_map(|(number, entry)| Some((entry.idle_since?, *number)))
+            .min()
     }
 
     fn oldest_above(&self, quota: usize) -> Option<(u64, Instant)> {
@@ -90,9 +139,21 @@ impl ConnectionHandle {
         }
     }
 
+    pub(super) fn set_idle(&self, is_idle: bool) {
+        if let Some(entry) = self.0.seats.0.lock().get_mut(&self.0.number) {
+            entry.has_request = true;
+            entry.idle_since = is_idle.then(Instant::now);
+        }
+    }
+
+    /// Resolves when the connection has to close after its current response.
+    pub(super) async fn retired(&self) {
+        self.0.signals.retired.notified().await;
+    }
+
     /// Resolves when the connection has to close.
     pub(super) async fn evicted(&self) {
-        self.0.evicted.notified().await;
+        self.0.signals.evicted.notified().await;
     }
 
     /// Ends the registration. A request that outlives its connection may still hold a clone.
@@ -106,6 +167,18 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_connection_without_a_request_counts_as_stalled() {
+        let table = ConnectionTable::default();
+        let all = [0, 1].map(|number| table.add(number, "address"));
+        all[0].set_idle(false);
+        assert!(!table.evict_stalled());
+
+        tokio::time::advance(FIRST_REQUEST_WITHIN).await;
+        assert!(table.evict_stalled() && !table.evict_stalled());
+        assert!(all[1].evicted().now_or_never().is_some());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_caller_above_the_quota_loses_a_connection() {

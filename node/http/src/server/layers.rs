@@ -22,22 +22,22 @@ use axum::{
     middleware::{self, Next},
     response::{IntoResponse, Response},
 };
-use bytes::Bytes;
 use futures_util::FutureExt;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::time::{Instant, timeout};
-use umbel_core::quota::Quota;
-use umbel_services::access::{Permit, Pool, Requester, Shares};
+use umbel_core::{overload::Cause, quota::Quota};
+use umbel_services::access::{Pool, Requester, Share, Shares};
 
 use super::{
-    ConnectionHandle, ListenerRole, overload,
+    ConnectionHandle, ListenerRole,
+    body::{drain_body, read_body},
+    overload,
     policy::{PolicyTable, RoutePolicy},
     streamed_body,
 };
 use crate::{
     api::Dialect,
     aws::{AwsError, unknown_operation},
-    limits::{DISCARDED_BYTES_MAX, Limits, REQUEST_ID_BYTES_MAX},
+    limits::{Limits, REQUEST_ID_BYTES_MAX},
     metrics as names,
     problem::{self, Kind, Problem},
     server::requester,
@@ -59,7 +59,10 @@ struct MiddlewareState {
     role: ListenerRole,
     policies: PolicyTable,
     limits: Limits,
+    /// For handlers, which never wait for their client.
     slots: Arc<Pool>,
+    /// For the memory of large and streamed bodies while they arrive.
+    uploads: Pool,
     seed: RandomState,
     count: AtomicU64,
 }
@@ -71,15 +74,19 @@ pub(crate) fn with_middleware(
     role: ListenerRole,
     limits: &Limits,
 ) -> Router {
+    let pool = |exhausted| {
+        Pool::new(
+            Shares::new(Quota::Requests, limits.quotas.requests),
+            (limits.requests_max, limits.quotas.reserved_requests),
+            exhausted,
+        )
+    };
     let edge = Arc::new(MiddlewareState {
         role,
         policies,
         limits: limits.clone(),
-        slots: Arc::new(Pool::new(
-            Shares::new(Quota::Requests, limits.quotas.requests),
-            (limits.requests_max, limits.quotas.reserved_requests),
-            "too many requests at once",
-        )),
+        slots: Arc::new(pool("too many requests at once")),
+        uploads: pool("too many uploads at once"),
         seed: RandomState::new(),
         count: AtomicU64::new(0),
     });
@@ -164,18 +171,32 @@ impl MiddlewareState {
         let is_tls = matches!(self.role, ListenerRole::SecureApi | ListenerRole::Aws);
         let caller = parts.extensions.remove::<Requester>();
         let caller = caller.unwrap_or_else(|| requester::of_connection(&parts, is_tls));
-        let _slot = self.acquire_slot(&mut parts, &caller).await?;
+        let share = self.acquire_share(&mut parts, &caller).await?;
+        let take_slot = |pool: &Pool| {
+            let slot = pool
+                .take_with(share.clone(), &caller, 1)
+                .map_err(Problem::from);
+            slot.inspect_err(|_| self.limits.shedder.record(Cause::HttpLimit, 1))
+        };
+
         let load = overload::load_of(&parts, &caller, self.role).filter(|_| !is_probe);
         if load.is_some_and(|load| self.limits.shedder.rejects(load)) {
             return Err(overload::reject(&parts, body).await);
         }
         let policy = parts.extensions.get::<RoutePolicy>();
         if policy.is_some_and(|policy| policy.streamed_body) {
+            let _slot = take_slot(&self.uploads)?;
             return self
                 .stream(Request::from_parts(parts, body), next, id)
                 .await;
         }
-        let body = self.read_body(&parts, body).await?;
+
+        let body = read_body(&parts.headers, body, &self.limits, || {
+            take_slot(&self.uploads)
+        })
+        .await?;
+        // Probes are exempt, so that a busy node does not appear dead.
+        let _slot = (!is_probe).then(|| take_slot(&self.slots)).transpose()?;
         let request = Request::from_parts(parts, Body::from(body));
         Self::run(request, next, id, self.limits.answer_timeout).await
     }
@@ -220,14 +241,10 @@ impl MiddlewareState {
         }
     }
 
-    /// Acquires a request slot. Probes are exempt, so that a busy node does not appear dead.
-    async fn acquire_slot(
-        &self,
-        parts: &mut Parts,
-        caller: &Requester,
-    ) -> Result<Option<Permit>, Problem> {
+    /// Counts a request against its caller's quota. Probes are exempt.
+    async fn acquire_share(&self, parts: &mut Parts, caller: &Requester) -> Result<Share, Problem> {
         if PROBES.contains(&parts.uri.path()) {
-            return Ok(None);
+            return Ok(Share::default());
         }
         if let (Some(seat), Some(name)) = (parts.extensions.get::<ConnectionHandle>(), &caller.name)
         {
@@ -237,33 +254,7 @@ impl MiddlewareState {
         // A change that outlives its connection keeps the share.
         parts.extensions.insert(share.clone());
         parts.extensions.insert(Arc::clone(&self.slots));
-        Ok(Some(self.slots.take_with(share, caller, 1)?))
-    }
-
-    async fn read_body(&self, parts: &Parts, mut body: Body) -> Result<Bytes, Problem> {
-        let max = self.limits.body_bytes_max;
-        let too_large = async |body| {
-            // A client that waits for `100 Continue` has not sent the body.
-            if !parts.headers.contains_key(header::EXPECT) {
-                let rest = drain_body(body);
-                drop(timeout(self.limits.body_timeout, rest).await);
-            }
-            Problem::new(Kind::TooLarge).with_detail(format!("the body exceeds {max} bytes"))
-        };
-        if content_length(&parts.headers).is_some_and(|length| length > max as u64) {
-            return Err(too_large(body).await);
-        }
-        let whole = Limited::new(&mut body, max).collect();
-        match timeout(self.limits.body_timeout, whole).await {
-            Ok(Ok(collected)) => Ok(collected.to_bytes()),
-            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large(body).await),
-            Ok(Err(_broken)) => Err(Problem::invalid(
-                "#",
-                "incomplete",
-                "the request body is incomplete",
-            )),
-            Err(_elapsed) => Err(Problem::new(Kind::RequestTimeout)),
-        }
+        Ok(share)
     }
 
     /// Renders errors and adds the common response headers.
@@ -374,28 +365,6 @@ fn header_bytes(parts: &Parts) -> usize {
         .map(|(name, value)| name.as_str().len() + value.len() + 4)
         .sum();
     line + fields
-}
-
-/// Drains the request body, up to a limit. Most clients read the response only after sending
-/// everything, and would otherwise see a broken connection.
-pub(crate) async fn drain_body(mut body: Body) {
-    let mut left = DISCARDED_BYTES_MAX;
-    while let Some(Ok(frame)) = body.frame().await {
-        let bytes = frame.data_ref().map_or(0, Bytes::len);
-        match left.checked_sub(bytes) {
-            Some(rest) => left = rest,
-            None => return,
-        }
-    }
-}
-
-fn content_length(headers: &HeaderMap) -> Option<u64> {
-    headers
-        .get(header::CONTENT_LENGTH)?
-        .to_str()
-        .ok()?
-        .parse()
-        .ok()
 }
 
 fn method_label(method: &Method) -> &'static str {

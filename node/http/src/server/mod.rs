@@ -13,10 +13,14 @@ use std::{
     time::Duration,
 };
 
-use axum::{Router, body::Body};
+use axum::{
+    Router,
+    body::{Body, HttpBody as _},
+};
+use futures_util::future::OptionFuture;
 use hyper::{Request, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use rustls::{pki_types::CertificateDer, server::Acceptor};
+use rustls::pki_types::CertificateDer;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -24,19 +28,21 @@ use tokio::{
     task::JoinHandle,
     time::{sleep, timeout},
 };
-use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+use tokio_rustls::server::TlsStream;
 use tower::ServiceExt;
-use umbel_core::quota::Quota;
+use umbel_core::{overload::Cause, quota::Quota};
 
 use umbel_services::access::address_key;
 
-use self::{connections::ConnectionTable, write_timeout::WriteTimeout};
+use self::{connections::ConnectionTable, handshake::TlsHandshakes, write_timeout::WriteTimeout};
 use crate::{limits::Limits, metrics as names};
 
 pub(crate) use self::connections::ConnectionHandle;
 pub use self::tls::{ReloadableTls, TlsError, any_issuer_tls, api_tls, camera_tls, tls};
 
+pub(crate) mod body;
 mod connections;
+mod handshake;
 pub(crate) mod layers;
 pub(crate) mod overload;
 pub(crate) mod policy;
@@ -94,12 +100,14 @@ impl ListenerRole {
     }
 }
 
-/// A connection whose TLS handshake an MQTT listener has completed, and the client's address.
+/// A connection whose TLS handshake is complete, and the client's address.
 pub type SharedConnection = (TlsStream<TcpStream>, SocketAddr);
 
-enum Source {
-    Port(TcpListener),
-    Shared(mpsc::Receiver<SharedConnection>),
+struct Source {
+    /// `None` on the port of an MQTT listener.
+    listener: Option<TcpListener>,
+    /// Connections that have completed their handshake and sent a request.
+    ready: mpsc::Receiver<SharedConnection>,
 }
 
 enum Accepted {
@@ -108,16 +116,29 @@ enum Accepted {
 }
 
 impl Source {
-    async fn accept(&mut self) -> io::Result<(Accepted, SocketAddr)> {
-        match self {
-            Self::Port(listener) => listener
-                .accept()
-                .await
-                .map(|(stream, address)| (Accepted::Tcp(stream), address)),
-            Self::Shared(connections) => match connections.recv().await {
-                Some((stream, address)) => Ok((Accepted::Tls(Box::new(stream)), address)),
-                None => std::future::pending().await,
-            },
+    /// Returns the next connection that needs a slot.
+    async fn accept(
+        &mut self,
+        tls: Option<&Arc<TlsHandshakes>>,
+    ) -> io::Result<(Accepted, SocketAddr)> {
+        loop {
+            let socket = OptionFuture::from(self.listener.as_ref().map(TcpListener::accept));
+            let (stream, address) = tokio::select! {
+                biased;
+                Some((stream, address)) = self.ready.recv() => return Ok((Accepted::Tls(Box::new(stream)), address)),
+                Some(accepted) = socket => accepted?,
+                else => std::future::pending().await,
+            };
+            if let Err(error) = stream.set_nodelay(true) {
+                tracing::debug!(%error, "no TCP_NODELAY");
+            }
+            let spawned = match tls {
+                Some(tls) => tls.try_spawn(stream, address),
+                None => Err(stream),
+            };
+            if let Err(stream) = spawned {
+                return Ok((Accepted::Tcp(stream), address));
+            }
         }
     }
 }
@@ -142,13 +163,13 @@ impl Server {
         limits: &Limits,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
-        Ok(Self::spawn(
-            (Source::Port(listener), address),
-            router,
-            role,
-            tls,
-            limits,
-        ))
+        let (sender, ready) = mpsc::channel(1);
+        let tls = tls.map(|tls| TlsHandshakes::new(tls, role, limits, sender));
+        let source = Source {
+            listener: Some(listener),
+            ready,
+        };
+        Ok(Self::spawn((source, address), router, role, tls, limits))
     }
 
     /// Serves the AWS API on the port of an MQTT listener.
@@ -158,20 +179,18 @@ impl Server {
         router: Router,
         limits: &Limits,
     ) -> Self {
-        Self::spawn(
-            (Source::Shared(connections), address),
-            router,
-            ListenerRole::Aws,
-            None,
-            limits,
-        )
+        let source = Source {
+            listener: None,
+            ready: connections,
+        };
+        Self::spawn((source, address), router, ListenerRole::Aws, None, limits)
     }
 
     fn spawn(
         (listener, address): (Source, SocketAddr),
         router: Router,
         role: ListenerRole,
-        tls: Option<ReloadableTls>,
+        tls: Option<Arc<TlsHandshakes>>,
         limits: &Limits,
     ) -> Self {
         let (stop, stopped) = watch::channel(false);
@@ -213,7 +232,7 @@ impl Server {
 struct ListenerState {
     router: Router,
     role: ListenerRole,
-    tls: Option<ReloadableTls>,
+    tls: Option<Arc<TlsHandshakes>>,
     limits: Limits,
     stopped: watch::Receiver<bool>,
 }
@@ -221,7 +240,7 @@ struct ListenerState {
 async fn accept(mut listener: Source, door: Arc<ListenerState>, slots: Arc<Semaphore>) {
     let seats = ConnectionTable::default();
     for number in 0_u64.. {
-        let (stream, address) = match listener.accept().await {
+        let (stream, address) = match listener.accept(door.tls.as_ref()).await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, listener = door.role.label(), "cannot accept a connection");
@@ -231,6 +250,7 @@ async fn accept(mut listener: Source, door: Arc<ListenerState>, slots: Arc<Semap
         };
         let Some(slot) = acquire_slot(&slots, &seats, door.limits.quotas.connections).await else {
             count_refused(door.role, names::REASON_FULL);
+            door.limits.shedder.record(Cause::HttpLimit, 1);
             continue;
         };
         let seat = seats.add(number, &address_key(address.ip()));
@@ -247,7 +267,8 @@ async fn accept(mut listener: Source, door: Arc<ListenerState>, slots: Arc<Semap
     }
 }
 
-/// A slot for a new connection. A full listener takes it from a caller that is above its quota.
+/// A slot for a new connection. A full listener takes it from a caller that is above its quota,
+/// or else from a stalled or idle connection.
 async fn acquire_slot(
     slots: &Arc<Semaphore>,
     seats: &ConnectionTable,
@@ -255,12 +276,18 @@ async fn acquire_slot(
 ) -> Option<OwnedSemaphorePermit> {
     loop {
         let free = Arc::clone(slots).try_acquire_owned().ok();
-        if free.is_some() || !seats.evict(quota).await {
+        if free.is_some() {
             return free;
+        }
+        let is_over_quota = seats.evict(quota).await;
+        if !is_over_quota && !seats.evict_stalled() && !seats.retire_idle().await {
+            return None;
         }
         let freed = timeout(EVICTION_TIMEOUT, Arc::clone(slots).acquire_owned());
         if let Ok(slot) = freed.await {
-            umbel_actors::metrics::quota_exceeded(Quota::Connections);
+            if is_over_quota {
+                umbel_actors::metrics::quota_exceeded(Quota::Connections);
+            }
             return slot.ok();
         }
     }
@@ -278,9 +305,6 @@ async fn handle_connection(
         Accepted::Tcp(stream) => stream,
         Accepted::Tls(stream) => return serve_tls(door, stream, origin).await,
     };
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "no TCP_NODELAY");
-    }
     let Some(tls) = &door.tls else {
         let certificates = Arc::from([]);
         let peer = Peer {
@@ -289,18 +313,8 @@ async fn handle_connection(
         };
         return serve_http(door, stream, peer, origin).await;
     };
-    let handshake = async {
-        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-        let config = tls.0.load().for_client(&start.client_hello());
-        start.into_stream(config).await
-    };
-    match timeout(door.limits.header_timeout, Box::pin(handshake)).await {
-        Ok(Ok(stream)) => serve_tls(door, Box::new(stream), origin).await,
-        Ok(Err(error)) => {
-            tracing::debug!(%error, %address, "TLS failed");
-            count_refused(door.role, names::REASON_TLS);
-        },
-        Err(_elapsed) => count_refused(door.role, names::REASON_TLS),
+    if let Some(stream) = tls.run(stream, address).await {
+        serve_tls(door, Box::new(stream), origin).await;
     }
 }
 
@@ -336,13 +350,19 @@ async fn serve_http<S>(
 ) where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let (router, seat) = (door.router.clone(), seat.clone());
+    let router = door.router.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         request.extensions_mut().insert(origin);
         request.extensions_mut().insert(seat.clone());
         let router = router.clone();
-        async move { Ok::<_, Infallible>(dispatch(router, request).await) }
+        async move {
+            seat.set_idle(false);
+            let response = dispatch(router, request).await;
+            // A streamed response keeps its connection busy.
+            seat.set_idle(response.body().size_hint().exact().is_some());
+            Ok::<_, Infallible>(response)
+        }
     });
     let io = TokioIo::new(WriteTimeout::new(stream, door.limits.write_timeout));
     let mut builder = http1::Builder::new();
@@ -357,7 +377,12 @@ async fn serve_http<S>(
             ListenerRole::SecureApi | ListenerRole::Camera
         ));
     let mut connection = Box::pin(builder.serve_connection(io, service));
-    let stop = wait_for_stop(door.stopped.clone());
+    let stop = async {
+        tokio::select! {
+            () = wait_for_stop(door.stopped.clone()) => {},
+            () = seat.retired() => {},
+        }
+    };
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stop => {

@@ -12,7 +12,7 @@ use umbel_services::access::{Requester, Reserve};
 
 use super::{
     ListenerRole,
-    layers::drain_body,
+    body::drain_body,
     policy::{AuditRule, RoutePolicy},
 };
 use crate::problem::{Kind, Problem};

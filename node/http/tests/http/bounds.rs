@@ -164,3 +164,24 @@ async fn concurrent_requests_succeed() {
         .await;
     assert!(answers.iter().all(|status| *status == 200));
 }
+
+#[tokio::test]
+async fn slow_bodies_hold_no_request_slot_and_large_ones_are_bounded() {
+    let api = Api::with(&Limits {
+        requests_max: 1,
+        ..Limits::default()
+    })
+    .await;
+    let stall_after = |bytes: usize| {
+        let start = stream::iter([Ok::<_, std::io::Error>(" ".repeat(bytes))]);
+        let body = Body::from_stream(start.chain(stream::pending()));
+        Box::pin(call(&api.router, "PUT", "/api/v1/devices/a", &[JSON], body))
+    };
+    let mut stalled = [1, 1, 100_000].map(stall_after);
+    for request in &mut stalled {
+        assert!(futures_util::FutureExt::now_or_never(request).is_none());
+    }
+
+    assert_eq!(api.get("/api/v1/clients").await.status, 200);
+    stall_after(100_000).await.assert_problem(503, "overloaded");
+}

@@ -80,6 +80,7 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/cluster/nodes/{node}/drain",
             "/api/v1/cluster/nodes/{node}/remove",
             "/api/v1/cluster/nodes/{node}/undrain",
+            "/api/v1/cluster/overload",
             "/api/v1/cluster/replace-after",
             "/api/v1/cluster/shards",
             "/api/v1/cluster/shards/{shard}/transfer",

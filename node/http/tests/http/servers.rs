@@ -6,7 +6,7 @@ use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
-    sync::watch,
+    sync::{Semaphore, watch},
     time::timeout,
 };
 use umbel_core::ids::DeviceId;
@@ -88,7 +88,7 @@ async fn shutdown_waits_for_idle_and_streaming_connections() {
 }
 
 #[tokio::test]
-async fn connection_over_the_limit_is_closed() {
+async fn a_full_listener_rejects_new_connections_until_one_is_idle() {
     let limits = Limits {
         connections_max: 1,
         ..Limits::default()
@@ -97,23 +97,15 @@ async fn connection_over_the_limit_is_closed() {
     let mut first = TcpStream::connect(server.local_addr())
         .await
         .expect("connected");
+    assert_eq!(exchange(server.local_addr(), "").await, "");
+
     first
         .write_all(b"GET /livez HTTP/1.1\r\nhost: x\r\n\r\n")
         .await
         .expect("sent");
-    let mut status = [0; 15];
-    first.read_exact(&mut status).await.expect("a response");
-    let mut second = TcpStream::connect(server.local_addr())
-        .await
-        .expect("connected");
-    assert_eq!(read_to_end(&mut second).await, "");
-    drop(first);
-    // The slot is released once the server notices that the first connection closed.
-    loop {
-        if exchange(server.local_addr(), LIVEZ).await.ends_with("ok") {
-            break;
-        }
-    }
+    first.read_exact(&mut [0; 15]).await.expect("a response");
+    assert!(exchange(server.local_addr(), LIVEZ).await.ends_with("ok"));
+    assert!(read_to_end(&mut first).await.ends_with("ok"));
 }
 
 #[tokio::test]
@@ -226,6 +218,14 @@ struct TlsFixture {
 }
 
 async fn start_tls_server() -> TlsFixture {
+    start_tls_server_with(Limits {
+        header_timeout: Duration::from_secs(2),
+        ..Limits::default()
+    })
+    .await
+}
+
+async fn start_tls_server_with(limits: Limits) -> TlsFixture {
     let node = TestNode::new().await;
     let (folder, authority) = (&node.folder, &node.ca);
     let issued = authority
@@ -241,10 +241,6 @@ async fn start_tls_server() -> TlsFixture {
         umbel_pki::load_key(&key).expect("a key"),
         roots.clone(),
     );
-    let limits = Limits {
-        header_timeout: Duration::from_secs(2),
-        ..Limits::default()
-    };
     let router = aws_router(Arc::clone(&node.services), None, &limits);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let tls = Some(ReloadableTls::new(config.expect("a configuration")));
@@ -342,4 +338,35 @@ async fn handshake_timeout_closes_the_connection() {
         .await
         .expect("connected");
     assert_eq!(read_to_end(&mut stream).await, "");
+}
+
+#[tokio::test]
+async fn slow_tls_clients_hold_no_connection_slot() {
+    let spare = Arc::new(Semaphore::new(8));
+    let tls = start_tls_server_with(Limits {
+        connections_max: 1,
+        spare_descriptors: Arc::clone(&spare),
+        borrowed_descriptors_max: 2,
+        ..Limits::default()
+    })
+    .await;
+    let _before_hello = TcpStream::connect(tls.server.local_addr())
+        .await
+        .expect("connected");
+    let _before_request = tls
+        .connect(tls.client(None, &[]))
+        .await
+        .expect("a handshake");
+
+    let mut stream = tls
+        .connect(tls.client(Some("thing-1"), &[]))
+        .await
+        .expect("a handshake");
+    assert_eq!(
+        spare.available_permits(),
+        6,
+        "the third client uses the slot"
+    );
+    let response = get(&mut stream, "/things/thing-1/shadow").await;
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
 }

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+use umbel_actors::PublishAdmission;
 use umbel_core::{
     device::Kind,
     ids::{ClientId, SessionEpoch},
@@ -185,9 +186,12 @@ impl Broker {
         {
             return Err(PublishError::Unavailable);
         }
-        let accepted = self
-            .connections
-            .accept(message, Attempt::Only(author), false);
+        let accepted = self.connections.accept(
+            message,
+            Attempt::Only(author),
+            false,
+            PublishAdmission::default(),
+        );
         publish_result(accepted.outcome().await)
     }
 
@@ -197,8 +201,12 @@ impl Broker {
         message: Message,
     ) -> impl Future<Output = Result<(), PublishError>> + use<> {
         let accepted = check_name(&message.topic, &self.common.config.topics).map(|()| {
-            self.connections
-                .accept(message, Attempt::Only(Author::Trusted), false)
+            self.connections.accept(
+                message,
+                Attempt::Only(Author::Trusted),
+                false,
+                PublishAdmission::default(),
+            )
         });
         async { publish_result(accepted.map_err(PublishError::Topic)?.outcome().await) }
     }

@@ -1,8 +1,10 @@
 //! The broker's interface to the fleet, which owns each client's record, epoch, will and shadows.
 
-use std::{fmt, sync::Weak};
+use std::{fmt, sync::Weak, time::Duration};
 
-use umbel_actors::{Committed, Executions, Refused, TapOutcome, ports::BoxFuture};
+use umbel_actors::{
+    Committed, Executions, PublishAdmission, PublishTurn, Refused, TapOutcome, ports::BoxFuture,
+};
 use umbel_core::{
     device::{Connect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
@@ -37,6 +39,8 @@ impl Opened {
 pub enum FleetError {
     /// Only listed devices may connect, and this one is not listed.
     NotListed,
+    /// The owner has no room for a new persistent session.
+    SessionLimit,
     /// Overloaded. Retry later.
     Busy,
     /// This node cannot serve the client now; the outcome may be unknown.
@@ -150,6 +154,26 @@ pub trait FleetPort: Send + Sync + 'static {
         None
     }
 
+    /// Whether a further connect would have to wait.
+    fn has_connect_backlog(&self) -> bool {
+        false
+    }
+
+    /// See [`umbel_actors::FleetRouter::admit_shadow`].
+    fn admit_shadow(
+        &self,
+        _client: &ClientId,
+        _device: &DeviceId,
+        _waited: Duration,
+    ) -> PublishTurn {
+        PublishTurn::Now(PublishAdmission::default())
+    }
+
+    /// Returns the response to a shadow request that was not admitted.
+    fn reject_shadow(&self, _device: &DeviceId, _request: &shadow::Request) -> Option<Message> {
+        None
+    }
+
     /// Sends a shadow request, whose response is published. Requests are processed in the order of
     /// their first poll. `is_patient` selects a longer timeout for finding an owner.
     fn shadow(
@@ -260,6 +284,22 @@ impl<T: FleetPort> FleetPort for Weak<T> {
             .map_or(SessionLookup::Unknown, |fleet| fleet.lookup_session(client))
     }
 
+    fn has_connect_backlog(&self) -> bool {
+        self.upgrade()
+            .is_some_and(|fleet| fleet.has_connect_backlog())
+    }
+
+    fn admit_shadow(&self, client: &ClientId, device: &DeviceId, waited: Duration) -> PublishTurn {
+        match self.upgrade() {
+            Some(fleet) => fleet.admit_shadow(client, device, waited),
+            None => PublishTurn::Now(PublishAdmission::default()),
+        }
+    }
+
+    fn reject_shadow(&self, device: &DeviceId, request: &shadow::Request) -> Option<Message> {
+        self.upgrade()?.reject_shadow(device, request)
+    }
+
     fn shadow(
         &self,
         device: DeviceId,
@@ -294,6 +334,7 @@ impl From<Refused> for FleetError {
     fn from(refused: Refused) -> Self {
         match refused {
             Refused::NotListed => Self::NotListed,
+            Refused::SessionLimit => Self::SessionLimit,
             Refused::Superseded => Self::Superseded,
             Refused::Overloaded | Refused::TooManyInFlight => Self::Busy,
             Refused::NotOwner

@@ -1,6 +1,10 @@
 //! Implements the broker's fleet interface for the cluster-wide router.
 
-use umbel_actors::{Committed, Executions, FleetRouter, Superseded, TapOutcome, ports::BoxFuture};
+use std::time::Duration;
+
+use umbel_actors::{
+    Committed, Executions, FleetRouter, PublishTurn, Superseded, TapOutcome, ports::BoxFuture,
+};
 use umbel_core::{
     device::Connect,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
@@ -109,6 +113,18 @@ impl FleetPort for FleetRouter {
             Ok(_) => SessionLookup::NoSession,
             Err(_) => SessionLookup::Unknown,
         }
+    }
+
+    fn has_connect_backlog(&self) -> bool {
+        Self::has_connect_backlog(self)
+    }
+
+    fn admit_shadow(&self, client: &ClientId, device: &DeviceId, waited: Duration) -> PublishTurn {
+        Self::admit_shadow(self, client, device, waited)
+    }
+
+    fn reject_shadow(&self, device: &DeviceId, request: &shadow::Request) -> Option<Message> {
+        Self::reject_shadow(self, device, request)
     }
 
     fn shadow(

@@ -134,6 +134,8 @@ pub(crate) fn dropped(reason: DropReason, count: usize) {
 pub(crate) struct Meters {
     received: [Counter; 3],
     sent: [Counter; 3],
+    /// Shadow requests that were not admitted.
+    pub(crate) shadows_rejected: Counter,
 }
 
 impl Meters {
@@ -142,6 +144,7 @@ impl Meters {
         Self {
             received: each.map(|qos| counter!(PUBLISHED, "qos" => qos)),
             sent: each.map(|qos| counter!(DELIVERED, "qos" => qos)),
+            shadows_rejected: rejection_counter("shadow", ReasonCode::QuotaExceeded),
         }
     }
 
@@ -169,8 +172,12 @@ pub(crate) fn refused(action: &'static str) {
 
 /// Counts a request that was rejected for any reason.
 pub(crate) fn rejected(request: &'static str, reason: ReasonCode) {
+    rejection_counter(request, reason).increment(1);
+}
+
+fn rejection_counter(request: &'static str, reason: ReasonCode) -> Counter {
     let reason = reason.label().replace(' ', "_");
-    counter!(REJECTED, "request" => request, "reason" => reason).increment(1);
+    counter!(REJECTED, "request" => request, "reason" => reason)
 }
 
 /// Counts a take-over.

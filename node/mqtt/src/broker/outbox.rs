@@ -101,6 +101,10 @@ impl Outbox for Broker {
         })
     }
 
+    fn has_room_for_session(&self) -> bool {
+        self.sessions.homes.len() < self.common.config.sessions_max
+    }
+
     fn drop_obsolete(&self, obsolete: Vec<Obsolete>) -> BoxFuture<'static, bool> {
         Box::pin(Arc::clone(&self.sessions).drop_obsolete(obsolete))
     }

@@ -21,6 +21,12 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct BacklogWatch(BTreeMap<ClientId, (Weak<Message>, Tick)>);
 
 impl Broker {
+    pub(crate) fn has_connect_backlog(&self) -> bool {
+        self.common
+            .fleet()
+            .is_some_and(|fleet| fleet.has_connect_backlog())
+    }
+
     pub fn shedder(&self) -> &LoadShedder {
         &self.common.config.shedder
     }

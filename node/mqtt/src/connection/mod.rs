@@ -6,6 +6,7 @@
 
 mod closing;
 mod opening;
+mod pings;
 mod scratch;
 mod stream;
 mod timer;

@@ -1,12 +1,20 @@
 //! Opens a connection: reads one CONNECT within the time and size limits, and runs admission.
 
-use std::{future::poll_fn, num::NonZeroU32, pin::Pin, sync::Arc, task::Poll};
+use std::{
+    future::poll_fn,
+    num::NonZeroU32,
+    pin::{Pin, pin},
+    sync::Arc,
+};
 
 use bytes::BytesMut;
+use rustix::event::PollFlags;
 use tokio::{
     io::ReadBuf,
     time::{Instant, timeout_at},
 };
+use tokio_util::sync::CancellationToken;
+use umbel_actors::caller;
 
 use super::{Connection, Opened, Stream, closing::shut_down_gracefully, scratch::with_read};
 use crate::{
@@ -40,7 +48,7 @@ pub(crate) async fn open<S: Stream, G: Admission>(
     mut admitted: HalfOpenSlot,
 ) -> Option<Connection<S, G>> {
     let address = peer.address.ip();
-    admitted.renew(edge.now());
+    admitted.timer.restart();
     let mut received = Vec::new();
     let arrival = receive_connect(&mut stream, &mut received, &edge, &mut admitted).await;
     // The connection is no longer half-open: the client now waits for the server.
@@ -56,21 +64,13 @@ pub(crate) async fn open<S: Stream, G: Admission>(
     let version = connect.version;
     let asked = ConnectSummary::new(&connect);
     let judged = edge.registry.auth_generation();
-    let answer = if connect.authentication_method.is_some() {
-        Err(ConnAck::refused(ReasonCode::BadAuthenticationMethod).into())
-    } else {
-        Arc::clone(&edge.admission)
-            .open(connect, peer.clone())
-            .await
+    let admission = admit(&mut stream, &mut received, &edge, connect, peer.clone());
+    let Some(answer) = admission.await else {
+        edge.record_refusal(Refusal::Abandoned, address, &"before connack");
+        return None;
     };
     peer.upgrade = None;
-    let has_left = answer.is_ok() && is_gone(&mut stream, &mut received, &edge).await;
     match answer {
-        Ok((session, _)) if has_left => {
-            edge.record_refusal(Refusal::Abandoned, address, &"before connack");
-            session.close(Close::silent(CloseCause::Abandoned)).await;
-            None
-        },
         Ok((session, ack)) => {
             let mut out = asked.outgoing(&edge);
             let keep_alive_secs = ack.server_keep_alive.unwrap_or(asked.keep_alive);
@@ -103,6 +103,40 @@ pub(crate) async fn open<S: Stream, G: Admission>(
             None
         },
     }
+}
+
+/// Runs admission while it watches the socket. Returns `None` if the client has left.
+async fn admit<S: Stream, G: Admission>(
+    stream: &mut S,
+    received: &mut Vec<u8>,
+    edge: &ServerContext<G>,
+    connect: Box<Connect>,
+    peer: Peer,
+) -> Option<Result<(G::Session, ConnAck), ConnectRejection>> {
+    if connect.authentication_method.is_some() {
+        return Some(Err(
+            ConnAck::refused(ReasonCode::BadAuthenticationMethod).into()
+        ));
+    }
+    // Tokio may not know yet that the client closed while its socket was in the kernel's queue.
+    if stream.is_socket_ready(PollFlags::RDHUP) && has_left(stream, received, edge).await {
+        return None;
+    }
+
+    let departure = CancellationToken::new();
+    let opening = Arc::clone(&edge.admission).open(connect, peer);
+    let mut opening = pin!(caller::with_departure(departure.clone(), opening));
+    tokio::select! {
+        biased;
+        true = has_left(stream, received, edge) => departure.cancel(),
+        answer = &mut opening => return Some(answer),
+    }
+
+    // A connect that has left its queue runs to its end.
+    if let Ok((session, _)) = opening.await {
+        session.close(Close::silent(CloseCause::Abandoned)).await;
+    }
+    None
 }
 
 /// The CONNECT fields that are needed after admission has consumed the packet.
@@ -218,20 +252,15 @@ async fn read_some<S: Stream>(
     .await
 }
 
-/// Returns whether the client closed during admission without sending anything after CONNECT. It
-/// then never counts as connected, and no will is due. Appends any new input to `received`.
-async fn is_gone<S: Stream, G: Admission>(
+/// Waits for input, and returns whether the client closed without sending anything after CONNECT.
+/// It then never counts as connected, and no will is due. Appends any new input to `received`.
+async fn has_left<S: Stream, G: Admission>(
     stream: &mut S,
     received: &mut Vec<u8>,
     edge: &ServerContext<G>,
 ) -> bool {
-    if !received.is_empty() {
-        return false;
-    }
     let room = edge.limits.connect_bytes_max as usize;
-    let mut reading = std::pin::pin!(read_some(stream, received, room));
-    let read = poll_fn(|cx| Poll::Ready(reading.as_mut().poll(cx))).await;
-    matches!(read, Poll::Ready(Ok(0) | Err(_)))
+    received.is_empty() && matches!(read_some(stream, received, room).await, Ok(0) | Err(_))
 }
 
 /// Refuses a stream that sent no acceptable CONNECT, with a CONNACK if the client is known to understand one.

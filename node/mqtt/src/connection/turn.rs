@@ -125,13 +125,16 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         read: &mut [u8],
     ) -> Poll<Result<(), Close>> {
         let mut budget = self.edge.limits.packets_per_turn;
+        let mut has_resumed = false;
         for _ in 0..ROUNDS_PER_TURN {
             // Flush first. While the socket is blocked, read nothing that would add output.
-            if self.poll_flush_or_finish(cx, now, read)?.is_pending() {
+            // When backpressure ends, the responses to all packets that waited share one write.
+            if !has_resumed && self.poll_flush_or_finish(cx, now, read)?.is_pending() {
                 return self.poll_ended(cx, now);
             }
             let mut is_idle = true;
-            if self.session.wants_input() {
+            let wants_input = self.session.wants_input();
+            if wants_input {
                 match self.poll_input(cx, now, read, &mut budget) {
                     Poll::Ready(result) => {
                         is_idle = false;
@@ -149,7 +152,11 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 },
                 Poll::Pending => {},
             }
-            if is_idle && self.out.is_empty() {
+            if self.session.wants_pings() {
+                self.answer_pings(cx.waker(), now, read)?;
+            }
+            has_resumed = !wants_input && self.session.wants_input();
+            if is_idle && !has_resumed && self.out.is_empty() {
                 return Poll::Pending;
             }
             if budget == 0 {
@@ -175,6 +182,11 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         let Poll::Ready(Err(lost)) = flushed else {
             return flushed;
         };
+        self.session.finish_input();
+        if !self.session.wants_input() {
+            // Releases a held packet.
+            let _pending = self.poll_ended(cx, now)?;
+        }
         let mut budget = usize::MAX;
         for _ in 0..LAST_READS_MAX {
             self.out.buffer_mut().clear();
@@ -242,7 +254,10 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             return Poll::Ready(self.consume_partial(now, budget));
         }
         let mut buffer = ReadBuf::new(read);
-        let received = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer));
+        let Poll::Ready(received) = Pin::new(&mut self.stream).poll_read(cx, &mut buffer) else {
+            self.session.on_input_drained();
+            return Poll::Pending;
+        };
         let bytes = buffer.filled();
         if received.is_err() || bytes.is_empty() {
             return Poll::Ready(Err(Close::silent(close_cause_of(received.err().as_ref()))));
@@ -302,7 +317,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         Ok(used)
     }
 
-    fn handle(&mut self, packet: Packet, now: Tick) -> Result<(), Close> {
+    pub(super) fn handle(&mut self, packet: Packet, now: Tick) -> Result<(), Close> {
         let kind = packet.kind();
         self.edge.counters.packet_in(kind);
         if kind == PacketKind::Auth {

@@ -1,11 +1,7 @@
-//! The accept loop, and the handshakes that turn a socket into a connection.
-
-mod shared_port;
+//! The accept loop: takes sockets from the kernel, and admits them as fast as the node serves them.
 
 use std::{
-    fmt,
     fs::File,
-    future::Future,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -14,37 +10,27 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use rustls::pki_types::CertificateDer;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::OwnedSemaphorePermit,
-    task::coop::{consume_budget, unconstrained},
+    task::{
+        coop::{consume_budget, unconstrained},
+        yield_now,
+    },
     time::{Instant, sleep, timeout},
 };
-use tokio_rustls::server::TlsStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    overload::LOW_MEMORY,
+    overload::{Cause, LOW_MEMORY},
 };
 
 use super::{
     coalescing::{COALESCE_DELAY, Coalescing},
-    config::{ListenerConfig, TransportConfig},
-    half_open::HalfOpenSlot,
+    config::ListenerConfig,
+    queue::{AcceptQueue, BACKLOG, THROTTLED_BACKLOG},
 };
-use crate::{
-    connection::{Connection, ConnectionTask, Stream, open},
-    driver::Admission,
-    edge::ServerContext,
-    peer::{ListenerId, Peer, Transport, UpgradeRequest},
-    refusal::Refusal,
-    transport::{
-        proxy::{self, Header},
-        tls::{self, HandshakeError, TlsHandle},
-        websocket::{self, Origins, UpgradeError, WebSocketBytes},
-    },
-};
+use crate::{driver::Admission, edge::ServerContext, peer::Transport, refusal::Refusal};
 
 /// Pauses after `accept` fails.
 const BACKOFF: Backoff = Backoff {
@@ -54,9 +40,17 @@ const BACKOFF: Backoff = Backoff {
 };
 
 /// Placeholder for an unknown client address.
-const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+pub(super) const UNKNOWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-const TOO_MANY: &str = "too many connections are waiting to send CONNECT";
+/// Sockets taken from the kernel before the loop yields.
+const ACCEPT_BATCH: usize = 256;
+/// Interval at which a listener checks whether the node is still congested.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Throttling ends after this time without congestion. It is shorter than the second after which
+/// clients retransmit a SYN, so a fleet that retries in step finds the full backlog.
+const THROTTLE_HOLD: Duration = Duration::from_millis(800);
+/// Maximum wait for the permit of an evicted connection.
+const EVICTION_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(super) struct AcceptLoop<G> {
     pub(super) config: ListenerConfig,
@@ -65,175 +59,193 @@ pub(super) struct AcceptLoop<G> {
     pub(super) stop: CancellationToken,
 }
 
-/// An accepted socket that is still in its handshakes.
-struct PendingConnection<G> {
-    listener: ListenerId,
-    transport: Transport,
-    address: SocketAddr,
-    /// See [`Peer::target`].
-    target: Option<SocketAddr>,
-    edge: Arc<ServerContext<G>>,
-    admitted: HalfOpenSlot,
-    opening: Opening<G>,
-    upgrade: Option<Arc<UpgradeRequest>>,
+/// A socket for which the node has done no work yet.
+pub(super) struct AcceptedSocket {
+    pub(super) stream: TcpStream,
+    pub(super) address: SocketAddr,
+    /// Counts against the connection limit.
+    pub(super) permit: OwnedSemaphorePermit,
 }
 
-/// Counted as opening until dropped.
-struct Opening<G> {
-    edge: Arc<ServerContext<G>>,
-    transport: Transport,
-}
-
-impl<G> Opening<G> {
-    fn new(edge: Arc<ServerContext<G>>, transport: Transport) -> Self {
-        if let Some(gauge) = edge.counters.connections(transport, false) {
-            gauge.increment(1.0);
-        }
-        Self { edge, transport }
-    }
-}
-
-impl<G> Drop for Opening<G> {
-    fn drop(&mut self) {
-        if let Some(gauge) = self.edge.counters.connections(self.transport, false) {
-            gauge.decrement(1.0);
-        }
-    }
+/// A listening socket and the state of its loop.
+struct Port {
+    listener: TcpListener,
+    queue: AcceptQueue<AcceptedSocket>,
+    coalescing: Coalescing,
+    reserve: SpareDescriptor,
+    /// Consecutive failures of `accept`.
+    failures: u32,
+    /// Set while the listener is throttled.
+    throttled_until: Option<Instant>,
 }
 
 impl<G: Admission> AcceptLoop<G> {
     /// Accepts until stopped.
     pub(super) async fn run(self, listener: TcpListener) {
-        let mut reserve = SpareDescriptor::new();
-        let mut failures = 0;
-        let mut coalescing = Coalescing::new(Instant::now());
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = self.stop.cancelled() => return,
-                accepted = next(&listener, &mut coalescing) => accepted,
-            };
-            match accepted {
-                Ok((stream, address)) => {
-                    failures = 0;
-                    coalescing.accepted();
-                    self.admit(stream, address);
-                },
-                Err(error) => {
-                    if is_connection_error(&error) {
-                        continue;
-                    }
-                    if is_exhausted(&error) {
-                        self.edge.counters.accept_exhausted.increment(1);
-                        for _ in 0..reserve.refuse_some(&listener) {
-                            self.edge
-                                .record_refusal(Refusal::NoFiles, UNKNOWN_ADDRESS, &error);
-                        }
-                    } else {
-                        tracing::warn!(%error, listener = %self.config.id, "cannot accept a connection");
-                    }
-                    // The error persists until file descriptors are freed. Without a delay, this
-                    // loop would spin.
-                    tokio::select! {
-                        () = self.stop.cancelled() => return,
-                        () = sleep(BACKOFF.delay(failures, 0)) => {},
-                    }
-                    failures += 1;
-                },
+        let mut port = Port {
+            listener,
+            queue: AcceptQueue::new(),
+            coalescing: Coalescing::new(Instant::now()),
+            reserve: SpareDescriptor::new(),
+            failures: 0,
+            throttled_until: None,
+        };
+        let accepting = async {
+            loop {
+                self.round(&mut port).await;
             }
+        };
+        self.stop.run_until_cancelled(accepting).await;
+
+        while let Some(socket) = port.queue.pop() {
+            self.edge.record_refusal(
+                Refusal::Stopping,
+                socket.address.ip(),
+                &"before its handshakes",
+            );
         }
     }
 
-    fn admit(&self, stream: TcpStream, address: SocketAddr) {
+    async fn round(&self, port: &mut Port) {
+        if port.queue.is_empty() && port.throttled_until.is_none() {
+            let accepted = next(&port.listener, &mut port.coalescing).await;
+            self.enqueue(port, accepted).await;
+        }
+        let is_congested = self.edge.is_congested();
+        let quota = port.queue.quota(is_congested);
+
+        for _ in 0..if port.throttled_until.is_some() {
+            quota
+        } else {
+            ACCEPT_BATCH
+        } {
+            let Some(accepted) = unconstrained(port.listener.accept()).now_or_never() else {
+                break;
+            };
+            self.enqueue(port, accepted).await;
+            if port.failures > 0 {
+                break;
+            }
+        }
+
+        while let Some(socket) = self.pop_rejected(port) {
+            self.edge.record_refusal(
+                Refusal::QueueTimeout,
+                socket.address.ip(),
+                &"the node is overloaded",
+            );
+        }
+        let mut admitted = 0;
+        while admitted < quota
+            && let Some(socket) = port.queue.pop()
+        {
+            self.admit(socket);
+            admitted += 1;
+        }
+        self.update_throttle(port, is_congested);
+
+        if is_congested || admitted < quota && port.throttled_until.is_some() {
+            sleep(POLL_INTERVAL).await;
+        } else if admitted == quota {
+            yield_now().await;
+        }
+    }
+
+    async fn enqueue(&self, port: &mut Port, accepted: io::Result<(TcpStream, SocketAddr)>) {
+        let (stream, address) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) if is_connection_error(&error) => return,
+            Err(error) => return self.back_off(port, &error).await,
+        };
+        port.failures = 0;
+        port.coalescing.accepted();
+
         let edge = &self.edge;
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         if edge.admission.sheds_connection() {
             edge.record_refusal(Refusal::Busy, address.ip(), &LOW_MEMORY);
-            return;
-        }
-        let Ok(permit) = Arc::clone(&edge.connections).try_acquire_owned() else {
+        } else if let Some(permit) = self.acquire_permit().await {
+            port.queue.push(AcceptedSocket {
+                stream,
+                address,
+                permit,
+            });
+        } else {
             edge.record_refusal(
                 Refusal::ConnectionLimit,
                 address.ip(),
                 &edge.limits.connections_max,
             );
-            return;
-        };
-        // Behind a load balancer, the source address is unknown until the PROXY header is read.
-        let source = (!self.config.proxy_protocol).then(|| address.ip());
-        let Some(admitted) = edge.half_open.admit(source, edge.now()) else {
-            edge.record_refusal(Refusal::HalfOpenLimit, address.ip(), &TOO_MANY);
-            return;
-        };
-        // Acknowledgments are small and latency sensitive. A dead socket fails on the next read.
-        let _is_set = stream.set_nodelay(true);
-        let transport = self.config.wire.transport();
-        let arrival = PendingConnection {
-            listener: self.config.id.clone(),
-            transport,
-            address,
-            target: stream
-                .local_addr()
-                .ok()
-                .map(|at| SocketAddr::new(at.ip().to_canonical(), at.port())),
-            edge: Arc::clone(edge),
-            admitted,
-            opening: Opening::new(Arc::clone(edge), transport),
-            upgrade: None,
-        };
-        self.start(stream, arrival, permit);
-    }
-
-    fn start(
-        &self,
-        stream: TcpStream,
-        arrival: PendingConnection<G>,
-        permit: OwnedSemaphorePermit,
-    ) {
-        let is_proxied = self.config.proxy_protocol;
-        let record = self.config.tls_record_bytes_max;
-        match self.config.wire.clone() {
-            TransportConfig::Tcp => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                arrival.open(stream, None).await
-            }),
-            TransportConfig::Tls(handle) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
-                let certificates = certificates_of(&stream);
-                arrival.open(stream, certificates).await
-            }),
-            TransportConfig::Shared(handle, origins, https) => {
-                let tasks = self.tasks.clone();
-                self.tasks.spawn(Box::pin(async move {
-                    let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                    let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
-                    Box::pin(arrival.dispatch(stream, (origins, https), (&tasks, permit))).await
-                }));
-            },
-            TransportConfig::Ws(origins) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
-                arrival.open(stream, None).await
-            }),
-            TransportConfig::Wss(handle, origins) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
-                let certificates = certificates_of(&stream);
-                let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
-                arrival.open(stream, certificates).await
-            }),
         }
     }
 
-    /// Spawns the connection's task, which holds the permit of the connection limit.
-    fn spawn<S: Stream>(
-        &self,
-        permit: OwnedSemaphorePermit,
-        opening: impl Future<Output = Option<Connection<S, G>>> + Send + 'static,
-    ) {
-        self.tasks
-            .spawn(ConnectionTask::new(Box::pin(opening), permit));
+    /// Takes a socket that has waited too long. Near the connection limit, sockets give up their
+    /// permits sooner, so that new clients and other listeners get some.
+    fn pop_rejected(&self, port: &mut Port) -> Option<AcceptedSocket> {
+        if self.edge.connections.available_permits() <= port.queue.len() / 16 {
+            port.queue.pop_stale()
+        } else {
+            port.queue.pop_expired()
+        }
+    }
+
+    /// At the connection limit, takes the permit of an idle half-open connection.
+    async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
+        let edge = &self.edge;
+        if let Ok(permit) = Arc::clone(&edge.connections).try_acquire_owned() {
+            return Some(permit);
+        }
+        if !edge.half_open.evict_idle() {
+            return None;
+        }
+        let released = Arc::clone(&edge.connections).acquire_owned();
+        timeout(EVICTION_TIMEOUT, released).await.ok()?.ok()
+    }
+
+    /// Shortens the kernel's queue during lasting overload, and restores it afterwards.
+    fn update_throttle(&self, port: &mut Port, is_congested: bool) {
+        let was_throttled = port.throttled_until.is_some();
+        let is_tls = matches!(
+            self.config.wire.transport(),
+            Transport::Tls | Transport::Wss
+        );
+        if port.queue.needs_throttle(is_tls) || was_throttled && is_congested && !is_tls {
+            port.throttled_until = Some(Instant::now() + THROTTLE_HOLD);
+        }
+        if was_throttled || port.queue.is_stale() {
+            self.edge.admission.record_overload(Cause::ConnectRate, 0);
+        }
+        port.throttled_until
+            .take_if(|until| *until <= Instant::now());
+
+        let is_throttled = port.throttled_until.is_some();
+        if is_throttled == was_throttled {
+            return;
+        }
+        // On a listening socket, Linux changes only the backlog.
+        let backlog = if is_throttled {
+            THROTTLED_BACKLOG
+        } else {
+            BACKLOG
+        };
+        if let Err(error) = rustix::net::listen(&port.listener, backlog.into()) {
+            tracing::warn!(%error, listener = %self.config.id, "cannot change the listen backlog");
+        }
+    }
+
+    async fn back_off(&self, port: &mut Port, error: &io::Error) {
+        if is_exhausted(error) {
+            self.edge.counters.accept_exhausted.increment(1);
+            for _ in 0..port.reserve.refuse_some(&port.listener) {
+                self.edge
+                    .record_refusal(Refusal::NoFiles, UNKNOWN_ADDRESS, error);
+            }
+        } else {
+            tracing::warn!(%error, listener = %self.config.id, "cannot accept a connection");
+        }
+        // The error persists until file descriptors are freed. Without a delay, the loop would spin.
+        sleep(BACKOFF.delay(port.failures, 0)).await;
+        port.failures += 1;
     }
 }
 
@@ -255,134 +267,6 @@ async fn next(
         }
     }
     listener.accept().await
-}
-
-type Step<S, G> = Option<(S, PendingConnection<G>)>;
-
-impl<G: Admission> PendingConnection<G> {
-    /// Reads the client's address from the PROXY header.
-    async fn read_proxy_header(
-        mut self,
-        mut stream: TcpStream,
-        is_proxied: bool,
-    ) -> Step<TcpStream, G> {
-        if !is_proxied {
-            return Some((stream, self));
-        }
-        let limit = self.edge.limits.handshake_timeout;
-        let header = self
-            .unless_evicted(Box::pin(timeout(limit, proxy::read_header(&mut stream))))
-            .await?;
-        match header {
-            Ok(Ok(Header::Proxied { source, target })) => {
-                self.address = source;
-                self.target = Some(target);
-                if self
-                    .admitted
-                    .move_to(source.ip(), self.edge.now())
-                    .is_none()
-                {
-                    return self.refused(Refusal::HalfOpenLimit, &TOO_MANY);
-                }
-            },
-            // Do not use the load balancer's address, which may have more permissions.
-            Ok(Ok(Header::Unknown)) => self.address = SocketAddr::new(UNKNOWN_ADDRESS, 0),
-            Ok(Ok(Header::Local)) => {},
-            Ok(Err(error)) => return self.refused(Refusal::ProxyHeader, &error),
-            Err(elapsed) => return self.refused(Refusal::Timeout, &elapsed),
-        }
-        Some((stream, self))
-    }
-
-    async fn accept_tls<S: Stream>(
-        mut self,
-        stream: S,
-        offer: (&TlsHandle, Option<usize>),
-    ) -> Step<TlsStream<S>, G> {
-        let edge = Arc::clone(&self.edge);
-        let handshake = Box::pin(tls::accept(stream, offer, &edge.handshakes, &edge.limits));
-        match self.unless_evicted(handshake).await? {
-            Ok(stream) => {
-                self.admitted.renew(edge.now());
-                Some((stream, self))
-            },
-            Err(error @ HandshakeError::Timeout) => self.refused(Refusal::Timeout, &error),
-            Err(error) => self.refused(Refusal::TlsHandshake, &error),
-        }
-    }
-
-    async fn accept_websocket<S: Stream>(
-        mut self,
-        stream: S,
-        origins: &Origins,
-    ) -> Step<WebSocketBytes<S>, G> {
-        let edge = Arc::clone(&self.edge);
-        let (listener, mut upgrade) = (self.listener.clone(), None);
-        let check = |request| {
-            edge.admission
-                .check_upgrade(&listener, upgrade.insert(Arc::new(request)))
-        };
-        let handshake = Box::pin(websocket::accept(stream, origins, &edge.limits, check));
-        match self.unless_evicted(handshake).await? {
-            Ok((stream, client)) => {
-                self.upgrade = upgrade;
-                // Clients behind a local reverse proxy must not count as local.
-                if let Some(client) = client.filter(|_| self.address.ip().is_loopback()) {
-                    self.address = SocketAddr::new(client, 0);
-                }
-                Some((stream, self))
-            },
-            Err(error @ UpgradeError::Timeout) => self.refused(Refusal::Timeout, &error),
-            Err(error) => self.refused(Refusal::WebSocketHandshake, &error),
-        }
-    }
-
-    async fn open<S: Stream>(
-        self,
-        stream: S,
-        certificates: Option<Arc<[CertificateDer<'static>]>>,
-    ) -> Option<Connection<S, G>> {
-        let Self {
-            listener,
-            transport,
-            address,
-            target,
-            edge,
-            admitted,
-            opening,
-            upgrade,
-        } = self;
-        let peer = Peer {
-            address,
-            target,
-            listener,
-            transport,
-            certificates,
-            upgrade,
-        };
-        let connection = open(stream, peer, edge, admitted).await;
-        drop(opening);
-        connection
-    }
-
-    /// Runs a handshake step, unless the half-open connection is evicted first.
-    async fn unless_evicted<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            done = step => return Some(done),
-            _ = &mut self.admitted.evicted => {},
-        }
-        self.refused(Refusal::HalfOpenEvicted, &"within a handshake")
-    }
-
-    fn refused<T>(&self, refusal: Refusal, detail: &dyn fmt::Display) -> Option<T> {
-        self.edge.record_refusal(refusal, self.address.ip(), detail);
-        None
-    }
-}
-
-fn certificates_of<S>(stream: &TlsStream<S>) -> Option<Arc<[CertificateDer<'static>]>> {
-    stream.get_ref().1.peer_certificates().map(Arc::from)
 }
 
 /// A spare file descriptor. When none are left, closing it allows queued connections to be accepted

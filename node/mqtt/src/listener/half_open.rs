@@ -1,49 +1,57 @@
 //! Limits half-open connections, which have not sent CONNECT yet.
 //!
-//! At the limit, a new connection is rejected unless the oldest has been idle for longer than
-//! `half_open_patience`. That one is then evicted. Slowloris clients therefore block others for at
-//! most that time, and a reconnecting fleet does not evict itself.
+//! At the limit, a new connection is rejected unless it can evict an idle one. Only the time that
+//! the node waits for the client counts as idle. Slowloris clients therefore block others for a few
+//! seconds at most. Up to half of the slots protect a TLS handshake for much longer, so that a
+//! fleet of very slow devices cannot evict all of its own handshakes.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     net::IpAddr,
     sync::Arc,
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
-use umbel_core::time::Tick;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::limits::Limits;
 
+/// Idle time of a protected handshake. Small devices need this long for their signature.
+const PROTECTED_PATIENCE: Duration = Duration::from_secs(30);
+
 /// The table of half-open connections of a node.
 #[derive(Clone, Debug)]
-pub(crate) struct HalfOpen {
-    inner: Arc<Inner>,
-}
+pub(crate) struct HalfOpen(Arc<Mutex<Table>>);
 
 #[derive(Debug)]
-struct Inner {
+struct Table {
     max: usize,
     per_address_max: usize,
     patience: Duration,
-    table: Mutex<Table>,
+    next_id: u64,
+    entries: HashMap<u64, Entry>,
+    all: Group,
+    by_address: HashMap<IpAddr, Group>,
 }
 
+/// The connections that share a limit.
 #[derive(Debug, Default)]
-struct Table {
-    next: u64,
-    by_age: BTreeMap<u64, Waiting>,
-    /// The same connections, indexed by address and then by age.
-    by_address: HashMap<IpAddr, BTreeSet<u64>>,
+struct Group {
+    len: usize,
+    protected: usize,
+    /// The connections that wait for their client, by the time from which they can be evicted.
+    idle: BTreeSet<(Instant, u64)>,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct Entry {
     /// `None` for a load balancer before its PROXY header.
     address: Option<IpAddr>,
-    since: Tick,
+    idle_since: Instant,
+    patience: Duration,
+    is_protected: bool,
+    is_paused: bool,
     /// Dropped to evict the connection.
     _keep: oneshot::Sender<()>,
 }
@@ -51,192 +59,308 @@ struct Waiting {
 /// A slot for a half-open connection, released on drop.
 #[derive(Debug)]
 pub(crate) struct HalfOpenSlot {
-    inner: Arc<Inner>,
-    id: u64,
+    pub(crate) timer: IdleTimer,
     /// Resolves on eviction.
     pub(crate) evicted: oneshot::Receiver<()>,
 }
 
+/// Measures how long a half-open connection has waited for its client.
+#[derive(Clone, Debug)]
+pub(crate) struct IdleTimer {
+    table: HalfOpen,
+    id: u64,
+}
+
+/// Stops an [`IdleTimer`] until dropped.
+pub(crate) struct TimerPause<'a> {
+    timer: &'a IdleTimer,
+    since: Instant,
+}
+
 impl HalfOpen {
     pub(crate) fn new(limits: &Limits) -> Self {
-        Self {
-            inner: Arc::new(Inner {
-                max: limits.half_open_max,
-                per_address_max: limits.half_open_per_address_max,
-                patience: limits.half_open_patience,
-                table: Mutex::default(),
-            }),
-        }
+        Self(Arc::new(Mutex::new(Table {
+            max: limits.half_open_max,
+            per_address_max: limits.half_open_per_address_max,
+            patience: limits.half_open_patience,
+            next_id: 0,
+            entries: HashMap::new(),
+            all: Group::default(),
+            by_address: HashMap::new(),
+        })))
     }
 
     /// Acquires a slot, by eviction if necessary. Without an address, only the total limit applies.
-    pub(crate) fn admit(&self, address: Option<IpAddr>, now: Tick) -> Option<HalfOpenSlot> {
-        let inner = &self.inner;
-        let mut table = inner.table.lock();
-        table.ensure_capacity(inner, address, now)?;
+    pub(crate) fn admit(&self, address: Option<IpAddr>) -> Option<HalfOpenSlot> {
+        let mut table = self.0.lock();
+        table.ensure_capacity(address)?;
+
         let (keep, evicted) = oneshot::channel();
-        let id = table.insert(Waiting {
+        let entry = Entry {
             address,
-            since: now,
+            idle_since: Instant::now(),
+            patience: table.patience,
+            is_protected: false,
+            is_paused: false,
             _keep: keep,
-        });
-        drop(table);
+        };
+        let id = table.next_id;
+        table.next_id += 1;
+        table.insert(id, entry);
         Some(HalfOpenSlot {
-            inner: Arc::clone(inner),
-            id,
+            timer: IdleTimer {
+                table: self.clone(),
+                id,
+            },
             evicted,
         })
     }
 
+    /// Evicts one connection that has been idle for too long. Returns `false` if there is none.
+    pub(super) fn evict_idle(&self) -> bool {
+        let mut table = self.0.lock();
+        table
+            .all
+            .evictable()
+            .and_then(|id| table.remove(id))
+            .is_some()
+    }
+
     /// Evicts all current half-open connections.
     pub(super) fn clear(&self) {
-        let mut table = self.inner.table.lock();
-        let next = table.next; // identifiers are never used again
-        let gone = std::mem::replace(
-            &mut *table,
-            Table {
-                next,
-                ..Table::default()
-            },
-        );
-        drop(table);
-        drop(gone);
+        let mut table = self.0.lock();
+        table.entries.clear();
+        table.by_address.clear();
+        table.all = Group::default();
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.inner.table.lock().by_age.len()
+        self.0.lock().all.len
     }
 }
 
 impl HalfOpenSlot {
     /// Moves the slot to the client's real address. Fails if that address is at its limit.
-    pub(crate) fn move_to(&mut self, address: IpAddr, now: Tick) -> Option<()> {
-        let mut table = self.inner.table.lock();
-        let waiting = table.remove(self.id)?;
-        table.ensure_capacity(&self.inner, Some(address), now)?;
-        self.id = table.insert(Waiting {
-            address: Some(address),
-            since: now,
-            ..waiting
-        });
-        Some(())
-    }
+    pub(crate) fn move_to(&self, address: IpAddr) -> Option<()> {
+        let mut table = self.timer.table.0.lock();
+        let mut entry = table.remove(self.timer.id)?;
+        table.ensure_capacity(Some(address))?;
 
-    /// Resets the idle time after a handshake step.
-    pub(crate) fn renew(&mut self, now: Tick) {
-        let mut table = self.inner.table.lock();
-        if let Some(waiting) = table.remove(self.id) {
-            self.id = table.insert(Waiting {
-                since: now,
-                ..waiting
-            });
-        }
+        entry.address = Some(address);
+        entry.idle_since = Instant::now();
+        table.insert(self.timer.id, entry);
+        Some(())
     }
 }
 
 impl Drop for HalfOpenSlot {
     fn drop(&mut self) {
-        self.inner.table.lock().remove(self.id);
+        self.timer.table.0.lock().remove(self.timer.id);
+    }
+}
+
+impl IdleTimer {
+    /// Resets the idle time after a handshake step.
+    pub(crate) fn restart(&self) {
+        self.update(|entry, _| entry.idle_since = Instant::now());
+    }
+
+    /// Extends the allowed idle time, because an eviction would now waste CPU time.
+    pub(crate) fn begin_tls(&self) {
+        self.update(|entry, table| {
+            let of_address = entry
+                .address
+                .and_then(|address| table.by_address.get(&address));
+            entry.is_protected = table.all.protected < table.max / 2
+                && of_address.map_or(0, |group| group.protected) < table.per_address_max / 2;
+            entry.patience = if entry.is_protected {
+                PROTECTED_PATIENCE
+            } else {
+                table.patience * 2
+            };
+            entry.idle_since = Instant::now();
+        });
+    }
+
+    /// Prevents eviction while the connection waits for the node.
+    pub(crate) fn pause(&self) -> TimerPause<'_> {
+        self.update(|entry, _| entry.is_paused = true);
+        TimerPause {
+            timer: self,
+            since: Instant::now(),
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Entry, &Table)) {
+        let mut table = self.table.0.lock();
+        if let Some(mut entry) = table.remove(self.id) {
+            change(&mut entry, &table);
+            table.insert(self.id, entry);
+        }
+    }
+}
+
+impl Drop for TimerPause<'_> {
+    fn drop(&mut self) {
+        self.timer.update(|entry, _| {
+            entry.is_paused = false;
+            entry.idle_since += self.since.elapsed();
+        });
     }
 }
 
 impl Table {
-    /// At a limit, evicts the oldest connection if it has been idle for long enough.
-    fn ensure_capacity(&mut self, inner: &Inner, address: Option<IpAddr>, now: Tick) -> Option<()> {
-        let oldest = match address.and_then(|address| self.by_address.get(&address)) {
-            Some(ids) if ids.len() >= inner.per_address_max => ids.first().copied(),
-            _ if self.by_age.len() >= inner.max => self.by_age.first_key_value().map(|(id, _)| *id),
+    /// At a limit, evicts a connection that has been idle for long enough.
+    fn ensure_capacity(&mut self, address: Option<IpAddr>) -> Option<()> {
+        let full = match address.and_then(|address| self.by_address.get(&address)) {
+            Some(group) if group.len >= self.per_address_max => group,
+            _ if self.all.len >= self.max => &self.all,
             _ => return Some(()),
         };
-        self.evict(oldest?, now, inner.patience)
+        let id = full.evictable()?;
+        self.remove(id).map(drop)
     }
 
-    fn insert(&mut self, waiting: Waiting) -> u64 {
-        let id = self.next;
-        self.next += 1;
-        if let Some(address) = waiting.address {
-            self.by_address.entry(address).or_default().insert(id);
+    fn insert(&mut self, id: u64, entry: Entry) {
+        self.all.insert(id, &entry);
+        if let Some(address) = entry.address {
+            self.by_address
+                .entry(address)
+                .or_default()
+                .insert(id, &entry);
         }
-        self.by_age.insert(id, waiting);
-        id
+        self.entries.insert(id, entry);
     }
 
-    fn remove(&mut self, id: u64) -> Option<Waiting> {
-        let waiting = self.by_age.remove(&id)?;
-        if let Some(address) = waiting.address
-            && let Some(ids) = self.by_address.get_mut(&address)
+    fn remove(&mut self, id: u64) -> Option<Entry> {
+        let entry = self.entries.remove(&id)?;
+        self.all.remove(id, &entry);
+        if let Some(address) = entry.address
+            && let Some(group) = self.by_address.get_mut(&address)
         {
-            ids.remove(&id);
-            if ids.is_empty() {
+            group.remove(id, &entry);
+            if group.len == 0 {
                 self.by_address.remove(&address);
             }
         }
-        Some(waiting)
+        Some(entry)
+    }
+}
+
+impl Group {
+    fn insert(&mut self, id: u64, entry: &Entry) {
+        self.len += 1;
+        self.protected += usize::from(entry.is_protected);
+        if !entry.is_paused {
+            self.idle.insert((entry.idle_since + entry.patience, id));
+        }
     }
 
-    /// Evicts a connection that has been idle for at least `patience`.
-    fn evict(&mut self, id: u64, now: Tick, patience: Duration) -> Option<()> {
-        if now - self.by_age.get(&id)?.since < patience {
-            return None;
-        }
-        self.remove(id).map(drop)
+    fn remove(&mut self, id: u64, entry: &Entry) {
+        self.len -= 1;
+        self.protected -= usize::from(entry.is_protected);
+        self.idle.remove(&(entry.idle_since + entry.patience, id));
+    }
+
+    fn evictable(&self) -> Option<u64> {
+        let (from, id) = self.idle.first()?;
+        (*from <= Instant::now()).then_some(*id)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
+    use tokio::time::advance;
 
     use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(2);
 
     fn table(max: usize, per_address: usize) -> HalfOpen {
         HalfOpen::new(&Limits {
             half_open_max: max,
             half_open_per_address_max: per_address,
-            half_open_patience: Duration::from_secs(2),
+            half_open_patience: PATIENCE,
             ..Limits::default()
         })
     }
 
-    fn address(last: u8) -> IpAddr {
-        IpAddr::V4(Ipv4Addr::new(127, 0, 0, last))
+    fn admit(table: &HalfOpen, host: u8) -> Option<HalfOpenSlot> {
+        table.admit(Some(IpAddr::from([127, 0, 0, host])))
     }
 
-    #[test]
-    fn the_oldest_connection_is_evicted_only_after_its_idle_time() {
-        let half_open = table(2, 2);
-        let at = Tick::from_millis;
-        let mut first = half_open.admit(Some(address(1)), at(0)).expect("room");
-        let mut second = half_open.admit(Some(address(2)), at(500)).expect("room");
-        assert!(half_open.admit(Some(address(3)), at(1_999)).is_none());
-        let _third = half_open
-            .admit(Some(address(3)), at(2_000))
-            .expect("the oldest goes");
-        assert!(first.evicted.try_recv() == Err(oneshot::error::TryRecvError::Closed));
-        assert!(second.evicted.try_recv() == Err(oneshot::error::TryRecvError::Empty));
+    fn is_evicted(slot: &mut HalfOpenSlot) -> bool {
+        slot.evicted.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_oldest_connection_is_evicted_only_after_its_idle_time() {
+        let table = table(2, 2);
+        let mut first = admit(&table, 1).expect("room");
+        advance(PATIENCE / 2).await;
+        let mut second = admit(&table, 2).expect("room");
+        assert!(admit(&table, 3).is_none());
+
+        advance(PATIENCE / 2).await;
+        let _third = admit(&table, 3).expect("the oldest is evicted");
+        assert!(is_evicted(&mut first) && !is_evicted(&mut second));
+
         drop(first);
-        second.renew(at(2_400));
-        assert!(
-            half_open.admit(Some(address(4)), at(2_600)).is_none(),
-            "it moved on at 2,400"
-        );
-        assert_eq!(half_open.len(), 2);
+        second.timer.restart();
+        advance(PATIENCE / 2).await;
+        assert!(admit(&table, 4).is_none());
+        assert_eq!(table.len(), 2);
     }
 
-    #[test]
-    fn one_address_cannot_take_all_slots() {
-        let half_open = table(10, 2);
-        let at = Tick::from_millis;
-        let _one = half_open.admit(Some(address(1)), at(0)).expect("room");
-        let two = half_open.admit(Some(address(1)), at(0)).expect("room");
-        assert!(half_open.admit(Some(address(1)), at(100)).is_none());
-        assert!(half_open.admit(Some(address(2)), at(100)).is_some());
+    #[tokio::test(start_paused = true)]
+    async fn waiting_for_the_node_is_not_idle_time() {
+        let table = table(1, 1);
+        let slot = admit(&table, 1).expect("room");
+        advance(PATIENCE / 2).await;
+
+        let pause = slot.timer.pause();
+        advance(PATIENCE * 10).await;
+        assert!(!table.evict_idle());
+        drop(pause);
+        assert!(!table.evict_idle());
+
+        advance(PATIENCE / 2).await;
+        assert!(table.evict_idle(), "the earlier idle time still counts");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_sockets_are_evicted_first_and_half_of_the_slots_keep_their_handshake() {
+        for table in [table(4, 100), table(100, 4)] {
+            let mut slots = [(); 4].map(|()| admit(&table, 1).expect("room"));
+            for slot in &slots[..3] {
+                slot.timer.begin_tls();
+            }
+            advance(PATIENCE * 5).await;
+
+            let _first = admit(&table, 1).expect("a silent socket is evicted");
+            assert_eq!(
+                slots.each_mut().map(is_evicted),
+                [false, false, false, true]
+            );
+            let _second = admit(&table, 1).expect("a stalled handshake is evicted");
+            assert!(admit(&table, 1).is_none());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_address_cannot_take_all_slots() {
+        let table = table(10, 2);
+        let _one = admit(&table, 1).expect("room");
+        let two = admit(&table, 1).expect("room");
+        assert!(admit(&table, 1).is_none());
+        assert!(admit(&table, 2).is_some());
+
         drop(two);
-        let mut proxied = half_open
-            .admit(None, at(100))
+        let proxied = table
+            .admit(None)
             .expect("a balancer has no bound of its own");
-        assert!(proxied.move_to(address(1), at(100)).is_some());
-        assert!(half_open.admit(Some(address(1)), at(100)).is_none());
+        assert!(proxied.move_to(IpAddr::from([127, 0, 0, 1])).is_some());
+        assert!(admit(&table, 1).is_none());
     }
 }

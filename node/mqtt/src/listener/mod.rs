@@ -4,6 +4,8 @@ mod accept;
 mod coalescing;
 mod config;
 mod half_open;
+mod handshakes;
+mod queue;
 mod registry;
 
 #[cfg(test)]
@@ -18,7 +20,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use self::accept::AcceptLoop;
 pub use self::config::{ListenerConfig, TransportConfig};
 pub(crate) use self::{
-    half_open::{HalfOpen, HalfOpenSlot},
+    half_open::{HalfOpen, HalfOpenSlot, IdleTimer},
     registry::{Registry, SlotIndex},
 };
 pub use crate::connection::Stream;
@@ -29,9 +31,6 @@ use crate::{
     edge::ServerContext,
     peer::{ListenerId, Peer},
 };
-
-/// Length of the kernel's accept queue, which absorbs connection storms.
-const BACKLOG: u32 = 4_096;
 
 /// A listener could not bind its address.
 #[derive(Debug, Error)]
@@ -144,7 +143,7 @@ pub async fn serve_stream(
     edge: Arc<ServerContext<BrokerAdmission>>,
 ) {
     let permit = Arc::clone(&edge.connections).try_acquire_owned();
-    let admitted = edge.half_open.admit(Some(peer.address.ip()), edge.now());
+    let admitted = edge.half_open.admit(Some(peer.address.ip()));
     if let (Ok(permit), Some(admitted)) = (permit, admitted) {
         ConnectionTask::new(Box::pin(open(stream, peer, edge, admitted)), permit).await;
     }
@@ -158,7 +157,8 @@ impl<G> fmt::Debug for Listeners<G> {
     }
 }
 
-fn listen(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
+/// Opens a listening socket with the longest accept queue that the kernel allows.
+pub fn listen(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()
     } else {
@@ -166,5 +166,5 @@ fn listen(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
     }?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
-    socket.listen(BACKLOG)
+    socket.listen(queue::BACKLOG.into())
 }

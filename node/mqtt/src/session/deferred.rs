@@ -1,5 +1,5 @@
-//! A PUBLISH that waits until this node's catalog is current, or until the node has memory again. The session reads nothing
-//! meanwhile, which keeps the order and pushes back on the client.
+//! A PUBLISH that waits until this node's catalog is current, the node has memory again, or admission control lets it
+//! pass. The session reads nothing meanwhile, which keeps the order and pushes back on the client.
 //!
 //! One confirmation covers all packets that the connection had read before the wait. If each waited for its own, a node with slow
 //! renewals would process one message per round trip, and a PINGREQ behind them would time out.
@@ -11,8 +11,9 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
-use umbel_actors::ports::BoxFuture;
+use umbel_actors::{PublishAdmission, PublishTurn, ports::BoxFuture};
 use umbel_core::{
     message::Qos,
     overload::{LOW_MEMORY, Load},
@@ -28,6 +29,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The AWS device SDKs disconnect if a PINGREQ is unanswered for three seconds.
+const PING_DELAY_MAX: Duration = Duration::from_millis(1_900);
 const SHED: RequestError = (ReasonCode::QuotaExceeded, LOW_MEMORY);
 const STALE: RequestError = (
     ReasonCode::ImplementationSpecificError,
@@ -37,8 +40,21 @@ const STALE: RequestError = (
 pub(super) struct Held {
     /// `None` from the confirmation until the next read.
     publish: Option<Publish>,
+    /// While it awaits admission: the time from which pings may overtake it.
+    answer_pings_from: Option<Instant>,
     /// Locked only to make the session `Sync`.
-    wait: parking_lot::Mutex<BoxFuture<'static, Result<(), RequestError>>>,
+    wait: parking_lot::Mutex<BoxFuture<'static, WaitResult>>,
+}
+
+enum WaitResult {
+    /// The result of a wait for the catalog or for memory.
+    Node(Result<(), RequestError>),
+    Admission {
+        admission: PublishAdmission,
+        waited: Duration,
+        /// The catalog was confirmed for this packet before the wait.
+        is_confirmed: bool,
+    },
 }
 
 impl fmt::Debug for Held {
@@ -61,9 +77,33 @@ impl Session {
         }
     }
 
+    pub(super) fn awaits_admission(&self) -> bool {
+        self.is_holding()
+            && self
+                .held
+                .as_ref()
+                .is_some_and(|held| held.answer_pings_from.is_some())
+    }
+
+    pub(crate) const fn finish_input(&mut self) {
+        self.is_finishing = true;
+    }
+
+    pub(crate) fn wants_pings(&self) -> bool {
+        let from = self.held.as_ref().and_then(|held| held.answer_pings_from);
+        self.is_holding() && from.is_some_and(|from| Instant::now() >= from)
+    }
+
+    pub(crate) const fn reset_shadow_wait(&mut self) {
+        self.shadow_wait_ms = 0;
+        self.is_finishing = false;
+    }
+
+    /// `admission` is set for a message that has already waited for it.
     pub(super) fn publish_or_hold(
         &mut self,
         publish: Publish,
+        admission: Option<PublishAdmission>,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         // MQTT 3.1.1 can reject a message only by closing the connection, so it waits longer.
@@ -76,17 +116,53 @@ impl Session {
             if !is_patient {
                 return self.reject_for_now(publish, SHED, out);
             }
-            Box::pin(wait_for_memory(Arc::clone(&self.broker)))
+            Box::pin(wait_for_memory(Arc::clone(&self.broker)).map(WaitResult::Node))
         } else if let Some(lease) = self.broker.common.expired_lease().filter(|_| !is_confirmed) {
-            Box::pin(confirm(lease, is_patient))
+            Box::pin(confirm(lease, is_patient).map(WaitResult::Node))
         } else {
-            return self.on_publish(publish, out);
+            return match admission {
+                Some(admission) => self.on_publish(publish, admission, out),
+                None => self.admit_or_hold(publish, out),
+            };
         };
+        self.hold(publish, wait, None);
+        Ok(())
+    }
+
+    fn admit_or_hold(&mut self, publish: Publish, out: &mut Outgoing) -> Result<(), Close> {
+        let publish = self.resolve_alias(publish)?;
+        if self.is_finishing {
+            return self.on_publish(publish, PublishAdmission::default(), out);
+        }
+        let waited = Duration::from_millis(self.shadow_wait_ms.into());
+        let decision = match self.broker.admit(self.client(), &publish, waited) {
+            PublishTurn::Now(admission) => return self.on_publish(publish, admission, out),
+            PublishTurn::Later(decision) => decision,
+        };
+
+        let is_confirmed = self.held.is_some();
+        let since = Instant::now();
+        let wait = decision.map(move |admission| WaitResult::Admission {
+            admission,
+            waited: waited + since.elapsed(),
+            is_confirmed,
+        });
+        let answer_pings_from = since + PING_DELAY_MAX.saturating_sub(waited);
+        self.hold(publish, Box::pin(wait), Some(answer_pings_from));
+        Ok(())
+    }
+
+    fn hold(
+        &mut self,
+        publish: Publish,
+        wait: BoxFuture<'static, WaitResult>,
+        answer_pings_from: Option<Instant>,
+    ) {
         self.held = Some(Box::new(Held {
             publish: Some(publish),
+            answer_pings_from,
             wait: parking_lot::Mutex::new(wait),
         }));
-        Ok(())
     }
 
     /// Processes or rejects the held message when its wait is over.
@@ -95,10 +171,16 @@ impl Session {
         cx: &mut Context<'_>,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        let held = self
-            .held
-            .as_mut()
-            .filter(|held| held.publish.is_some() && !out.is_full());
+        if self.is_finishing
+            && self.awaits_admission()
+            && let Some(publish) = self.held.take().and_then(|held| held.publish)
+        {
+            cx.waker().wake_by_ref();
+            return self.publish_or_hold(publish, None, out);
+        }
+
+        // Poll even while the socket is blocked, or a client that does not read would keep a permit.
+        let held = self.held.as_mut().filter(|held| held.publish.is_some());
         let polled = held.map(|held| held.wait.get_mut().as_mut().poll(cx));
         let Some(Poll::Ready(outcome)) = polled else {
             return Ok(());
@@ -108,11 +190,25 @@ impl Session {
         };
         // The connection has to read again, also if there is nothing to answer.
         cx.waker().wake_by_ref();
-        let Err(error) = outcome else {
-            return self.on_publish(publish, out);
-        };
-        self.held = None;
-        self.reject_for_now(publish, error, out)
+        match outcome {
+            WaitResult::Node(Ok(())) => self.admit_or_hold(publish, out),
+            WaitResult::Node(Err(error)) => {
+                self.held = None;
+                self.reject_for_now(publish, error, out)
+            },
+            WaitResult::Admission {
+                admission,
+                waited,
+                is_confirmed,
+            } => {
+                self.shadow_wait_ms = u16::try_from(waited.as_millis()).unwrap_or(u16::MAX);
+                // The search for pings may have read bytes that the confirmation does not cover.
+                if !is_confirmed || waited >= PING_DELAY_MAX {
+                    self.held = None;
+                }
+                self.publish_or_hold(publish, Some(admission), out)
+            },
+        }
     }
 
     /// Rejects a message that the client may send again.

@@ -31,7 +31,8 @@ enum Next {
 impl Session {
     /// Sends queued messages until the window or `out` is full.
     pub(super) fn send_messages(&mut self, out: &mut Outgoing) -> Result<(), Close> {
-        while !out.is_full() {
+        self.is_corked &= !self.replies.is_empty();
+        while !out.is_full() && !self.is_corked {
             match self.next_message()? {
                 Next::Message(next, _) if next.released => {
                     let release = Ack::new(packet_id(next.sequence), ReasonCode::Success);

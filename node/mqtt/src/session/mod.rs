@@ -52,6 +52,7 @@ use crate::{
 
 /// A few hundred bytes when idle: rarely used parts are boxed, and empty queues hold no memory.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Session {
     broker: Arc<Connections>,
     mailbox: Arc<Mailbox>,
@@ -70,6 +71,13 @@ pub struct Session {
     /// Set while the messages of an MQTT 3.x client are being retried.
     trouble: Option<Box<RetryState>>,
     held: Option<Box<Held>>,
+    /// Time that shadow requests have waited since the socket was last empty. It is the age of the
+    /// oldest packet that may still be unread.
+    shadow_wait_ms: u16,
+    /// After a rejection for overload, messages wait for the next acknowledgment and share its write.
+    is_corked: bool,
+    /// The connection is about to close, so its remaining shadow requests skip admission control.
+    is_finishing: bool,
     aliases: Option<Box<Aliases>>,
     /// Highest topic alias that the client accepts.
     alias_max: u16,
@@ -123,6 +131,9 @@ impl Session {
             pace: CongestionWindow::new(),
             trouble: None,
             held: None,
+            shadow_wait_ms: 0,
+            is_corked: false,
+            is_finishing: false,
             aliases: None,
             alias_max: parts.alias_max,
             expiry: parts.expiry,
@@ -186,7 +197,7 @@ impl Session {
     /// behind the unread packets.
     pub fn wants_input(&self) -> bool {
         !self.is_holding()
-            && self.pace.has_capacity()
+            && (self.pace.has_capacity() || self.is_finishing)
             && self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
     }
 
@@ -199,7 +210,7 @@ impl Session {
             .tracer
             .record_packet(self.client(), &packet);
         match packet {
-            Packet::Publish(publish) => self.publish_or_hold(publish, out),
+            Packet::Publish(publish) => self.publish_or_hold(publish, None, out),
             Packet::PubAck(ack) => self.on_puback(&ack),
             Packet::PubRec(ack) => self.on_pubrec(&ack, out),
             Packet::PubRel(ack) => self.on_pubrel(&ack, out),
@@ -350,7 +361,12 @@ impl Session {
                 if !is_known {
                     state.waker = Some(cx.waker().clone());
                 }
-                state.roll_call = None;
+                if state.roll_call.is_some() && self.awaits_admission() {
+                    // A takeover must see a DISCONNECT that is behind the request.
+                    self.is_finishing = true;
+                } else {
+                    state.roll_call = None;
+                }
                 return Ok(());
             }
             state

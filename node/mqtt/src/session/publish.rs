@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU16;
 
+use umbel_actors::PublishAdmission;
 use umbel_core::{
     cluster::Release,
     ids::SessionEpoch,
@@ -20,9 +21,14 @@ use crate::{
 };
 
 impl Session {
-    pub(super) fn on_publish(&mut self, publish: Publish, out: &mut Outgoing) -> Result<(), Close> {
+    /// Handles a message whose alias is resolved.
+    pub(super) fn on_publish(
+        &mut self,
+        publish: Publish,
+        admission: PublishAdmission,
+        out: &mut Outgoing,
+    ) -> Result<(), Close> {
         self.broker.meters().received(publish.qos);
-        let publish = self.resolve_alias(publish)?;
         if publish.qos > self.broker.config().maximum_qos {
             return Err(Close::with_reason(
                 ReasonCode::QosNotSupported,
@@ -35,20 +41,26 @@ impl Session {
         if let Some(objection) = self.check_publish(&publish) {
             return self.refuse(&publish, objection, out);
         }
+        self.is_corked |= admission.is_rejected;
         let (qos, id) = (publish.qos, publish.packet_id);
         match (qos, id) {
             (Qos::AtLeastOnce, Some(id)) => {
                 let message = self.message(publish);
                 let mut again = self.retry_mode(&message);
                 let attempt = again.attempt(self.author());
-                let effect = self.broker.accept(message, attempt, !self.speaks_v5());
+                let effect = self
+                    .broker
+                    .accept(message, attempt, !self.speaks_v5(), admission);
                 self.reply_to(again, AckKind::PubAck(id), effect, out)
             },
-            (Qos::ExactlyOnce, Some(id)) => self.take_exactly_once(publish, id, out),
+            (Qos::ExactlyOnce, Some(id)) => self.take_exactly_once(publish, id, admission, out),
             (Qos::AtMostOnce, _) => {
                 // QoS 0 has no acknowledgment, so the work continues in the background.
                 let attempt = Attempt::Only(self.author());
-                drop(self.broker.accept(self.message(publish), attempt, false));
+                drop(
+                    self.broker
+                        .accept(self.message(publish), attempt, false, admission),
+                );
                 Ok(())
             },
             (Qos::AtLeastOnce | Qos::ExactlyOnce, None) => Err(Close::protocol_error()),
@@ -225,11 +237,13 @@ impl Session {
         &mut self,
         publish: Publish,
         id: NonZeroU16,
+        admission: PublishAdmission,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         let message = self.message(publish);
         let mut again = self.retry_mode(&message);
-        let pending = self.begin_exactly_once(message, id, again.attempt(self.author()))?;
+        let pending =
+            self.begin_exactly_once(message, id, again.attempt(self.author()), admission)?;
         self.reply_to(again, AckKind::PubRec(id), pending, out)
     }
 
@@ -239,6 +253,7 @@ impl Session {
         message: Message,
         id: NonZeroU16,
         attempt: Attempt<'_>,
+        admission: PublishAdmission,
     ) -> Result<Pending, Close> {
         let (settler, ticket) = Ticket::pair();
         let pending = Pending::Waiting(ticket);
@@ -253,7 +268,9 @@ impl Session {
         if self.mailbox.is_proxy() {
             Connections::track_inbound(&self.mailbox, id, &pending);
         }
-        let effect = self.broker.accept(message, attempt, !self.speaks_v5());
+        let effect = self
+            .broker
+            .accept(message, attempt, !self.speaks_v5(), admission);
         self.broker
             .remember_identifier(&self.mailbox, self.epoch, id, effect, settler);
         Ok(pending)

@@ -87,7 +87,8 @@ impl Session {
         {
             return self.send_ack(what, outcome, out);
         }
-        let paced = matches!(retry, Retry::ByRouter).then(|| self.pace.begin());
+        let is_paced = matches!((&retry, &after), (Retry::ByRouter, Pending::Waiting(_)));
+        let paced = is_paced.then(|| self.pace.begin());
         self.replies.push_back(Reply {
             what,
             after,
@@ -118,12 +119,13 @@ impl Session {
         cx: &mut Context<'_>,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
-        while !out.is_full() {
+        loop {
+            // Poll even while the socket is blocked, or a client that does not read would keep a permit.
             match self.poll_retry(cx) {
                 Poll::Pending => return Ok(()),
                 Poll::Ready(tried) => tried?,
             }
-            let Some(first) = self.replies.front() else {
+            let Some(first) = self.replies.front().filter(|_| !out.is_full()) else {
                 break;
             };
             let Poll::Ready(outcome) = first.after.poll(cx) else {
@@ -153,6 +155,7 @@ impl Session {
         outcome: Outcome,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
+        self.is_corked = false;
         let packet = match what {
             AckKind::PubAck(id) => Packet::PubAck(Ack::new(id, self.reason_of(outcome)?)),
             AckKind::PubRec(id) => Packet::PubRec(Ack::new(id, self.reason_of(outcome)?)),

@@ -9,12 +9,14 @@
 
 use std::{
     collections::BTreeSet,
-    pin::Pin,
+    fmt,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, sleep};
+use umbel_actors::{PublishAdmission, PublishTurn, ports::BoxFuture};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     message::Message,
@@ -27,7 +29,7 @@ use super::{
     reply::{AckKind, Reply},
 };
 use crate::{
-    broker::{Attempt, Outcome, Tapped},
+    broker::{Attempt, Outcome, Retrying, Tapped},
     close::Close,
 };
 
@@ -43,11 +45,20 @@ const BACKOFF: Backoff = Backoff {
     jitter: Jitter::None,
 };
 
-#[derive(Debug)]
 pub(super) struct RetryState {
     since: Instant,
+    /// The end of the current backoff.
+    due: Instant,
     retries: u32,
-    next: Option<Pin<Box<Sleep>>>,
+    /// The backoff and the wait for admission. Locked only to make the session `Sync`.
+    next: Option<parking_lot::Mutex<BoxFuture<'static, PublishAdmission>>>,
+    _counted: Retrying,
+}
+
+impl fmt::Debug for RetryState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RetryState")
+    }
 }
 
 /// The component that retries a failed message.
@@ -95,17 +106,32 @@ impl Session {
             self.trouble = None;
             return false;
         }
+        let backpressure = Arc::clone(&self.broker.backpressure);
         let trouble = self.trouble.get_or_insert_with(|| {
             Box::new(RetryState {
                 since: Instant::now(),
+                due: Instant::now(),
                 retries: 0,
                 next: None,
+                _counted: backpressure.begin_retries(),
             })
         });
+        if backpressure.is_congested() {
+            // Overload is no reason to disconnect.
+            trouble.since = Instant::now();
+        }
         if trouble.since.elapsed() >= RETRY_TIMEOUT {
             return false;
         }
-        trouble.next = Some(Box::pin(sleep(BACKOFF.delay(trouble.retries, 0))));
+        let pause = sleep(BACKOFF.delay(trouble.retries, 0));
+        trouble.due = pause.deadline();
+        trouble.next = Some(parking_lot::Mutex::new(Box::pin(async move {
+            pause.await;
+            match backpressure.admit() {
+                PublishTurn::Now(admission) => admission,
+                PublishTurn::Later(turn) => turn.await,
+            }
+        })));
         trouble.retries += 1;
         true
     }
@@ -116,18 +142,18 @@ impl Session {
         let Some(pause) = pause else {
             return Poll::Ready(Ok(()));
         };
-        if pause.as_mut().poll(cx).is_pending() {
-            return Poll::Pending;
-        }
+        let admission = std::task::ready!(pause.get_mut().as_mut().poll(cx));
         if let Some(trouble) = &mut self.trouble {
             trouble.next = None;
+            // The wait for admission does not count toward the timeout.
+            trouble.since += trouble.due.elapsed();
         }
-        Poll::Ready(self.retry_failed())
+        Poll::Ready(self.retry_failed(admission))
     }
 
     /// Retries failed messages in order. An accepted message is repeated only if an earlier one on
     /// its topic failed, so that the latest state arrives last.
-    fn retry_failed(&mut self) -> Result<(), Close> {
+    fn retry_failed(&mut self, mut admission: PublishAdmission) -> Result<(), Close> {
         let mut replies = std::mem::take(&mut self.replies);
         let mut missed = BTreeSet::new();
         for reply in &mut replies {
@@ -140,14 +166,16 @@ impl Session {
             }
             missed.insert(message.topic.clone());
             let message = message.clone();
+            // The first message holds the permit of the whole round.
+            let admission = std::mem::take(&mut admission);
             let attempt = reply.retry.attempt(self.author());
             if let AckKind::PubRec(id) = reply.what {
                 // QoS 2: never restart a message that succeeded or is in progress.
                 if is_missing {
-                    reply.after = self.begin_exactly_once(message, id, attempt)?;
+                    reply.after = self.begin_exactly_once(message, id, attempt, admission)?;
                 }
             } else {
-                reply.after = self.broker.accept(message, attempt, true);
+                reply.after = self.broker.accept(message, attempt, true, admission);
             }
         }
         self.replies = replies;

@@ -8,10 +8,8 @@ use hyper::{Method, Request, StatusCode, header};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout},
-};
+use tokio::time::Instant;
+use umbel_actors::{CongestionWindow, QueueOrder, WindowLimits};
 use umbel_core::{
     authorizers::{Authorizer, Decision, Dialect},
     catalog::InvalidField,
@@ -28,7 +26,7 @@ const LIMITS: ResponseLimits = ResponseLimits {
     time: Duration::from_secs(5),
 };
 /// Concurrent requests. A further client waits for `QUEUE_TIMEOUT`, and must then retry.
-const REQUESTS_MAX: usize = 64;
+const REQUESTS_MAX: u16 = 64;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 const CACHED_MAX: usize = 10_000;
 /// Cache time of a rejection, and the minimum interval between two downloads of a key set.
@@ -44,7 +42,7 @@ pub(super) struct Endpoint {
     pub(super) definition: Authorizer,
     client: WebClient,
     signing_keys: Vec<TokenKey>,
-    permits: Semaphore,
+    permits: CongestionWindow,
     cache: Mutex<Cache>,
     /// The last download, and its time.
     key_set: tokio::sync::Mutex<Option<(Instant, KeySet)>>,
@@ -82,7 +80,10 @@ impl Endpoint {
             client: WebClient::with_ca(definition.ca.as_deref())
                 .map_err(|why| invalid("ca", &why))?,
             definition,
-            permits: Semaphore::new(REQUESTS_MAX),
+            permits: CongestionWindow::new(WindowLimits::fixed(
+                REQUESTS_MAX,
+                QueueOrder::AdaptiveLifo,
+            )),
             cache: Mutex::default(),
             key_set: tokio::sync::Mutex::default(),
         })
@@ -173,9 +174,11 @@ impl Endpoint {
     }
 
     async fn send(&self, method: Method, body: String) -> Result<WebResponse, String> {
-        let _permit = timeout(QUEUE_TIMEOUT, self.permits.acquire())
+        let _permit = self
+            .permits
+            .acquire(QUEUE_TIMEOUT)
             .await
-            .map_err(|_elapsed| "too many requests are waiting")?;
+            .ok_or("too many requests are waiting")?;
         let mut request = Request::builder()
             .method(method)
             .uri(&self.definition.url)

@@ -3,6 +3,7 @@
 mod control_plane;
 pub(crate) mod handover;
 mod model;
+mod overload;
 mod rebalance;
 pub(crate) mod removal;
 mod report;
@@ -17,6 +18,7 @@ pub use self::{
     control_plane::{ControlPlane, MetaControlPlane},
     handover::HandoverProgress,
     model::{BackupStream, Cluster, Node, NodeState, Nodes, OperatorError, Shards, Token},
+    overload::ClusterOverload,
     rebalance::{ConnectionBalance, GatewayConnections, RebalanceResult},
     removal::LOCAL_DATA,
     report::format_clock_offset,

@@ -1,14 +1,16 @@
 //! Argon2id password hashing on blocking threads, with bounded concurrency.
 
-use std::{hint::black_box, sync::Arc};
+use std::{hint::black_box, sync::Arc, time::Duration};
 
 use tokio::sync::Semaphore;
+use umbel_actors::{CongestionWindow, QueueOrder, WindowLimits};
 use umbel_pki::password::{hash, verify};
 
 /// Each hash takes 19 MiB and tens of milliseconds.
-const HASH_CONCURRENCY: usize = 2;
+const HASH_CONCURRENCY: u16 = 2;
 /// Queue limit. Further requests are rejected immediately.
 const WAITING_MAX: usize = 256;
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The hashing queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,14 +19,17 @@ pub struct Busy;
 /// Computes all password hashes of a node. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct HashPool {
-    turns: Arc<Semaphore>,
+    turns: CongestionWindow,
     waiting: Arc<Semaphore>,
 }
 
 impl HashPool {
     pub(crate) fn new() -> Self {
         Self {
-            turns: Arc::new(Semaphore::new(HASH_CONCURRENCY)),
+            turns: CongestionWindow::new(WindowLimits::fixed(
+                HASH_CONCURRENCY,
+                QueueOrder::AdaptiveLifo,
+            )),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
         }
     }
@@ -61,8 +66,7 @@ impl HashPool {
     ) -> Result<T, E> {
         let place = Arc::clone(&self.waiting).try_acquire_owned();
         let place = place.map_err(|_full| Busy)?;
-        let turn = Arc::clone(&self.turns).acquire_owned().await;
-        let turn = turn.map_err(|_closed| Busy)?;
+        let turn = self.turns.acquire(QUEUE_TIMEOUT).await.ok_or(Busy)?;
         is_late()?;
         // Hold the permits until the work finishes, even if the caller cancels.
         let done = tokio::task::spawn_blocking(move || {

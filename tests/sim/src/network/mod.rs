@@ -30,7 +30,7 @@ struct Message {
     service: Service,
     body: Bytes,
     /// `None` for a notification.
-    request: Option<u64>,
+    request: Option<(u64, Duration)>,
 }
 
 #[derive(Default)]

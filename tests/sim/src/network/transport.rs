@@ -65,8 +65,10 @@ impl Endpoint {
         {
             let handler = self.handlers.lock().get(&service).cloned();
             let (id, mut response) = match (request, handler) {
-                (Some(id), Some(handler)) => (id, handler.request(from, body)),
-                (Some(id), None) => (id, refused("the service is not available yet")),
+                (Some((id, within)), Some(handler)) => {
+                    (id, handler.request_within(from, body, within))
+                },
+                (Some((id, _)), None) => (id, refused("the service is not available yet")),
                 (None, handler) => {
                     handler.inspect(|handler| handler.notice(from, body));
                     continue;
@@ -102,7 +104,7 @@ impl Endpoint {
         to: NodeId,
         service: Service,
         body: Bytes,
-        caller: Option<oneshot::Sender<Response>>,
+        caller: Option<(oneshot::Sender<Response>, Duration)>,
     ) -> Result<(), PeerError> {
         let (mut network, from) = (self.network.lock(), self.me());
         network.last_request += 1;
@@ -118,9 +120,11 @@ impl Endpoint {
             from,
             service,
             body,
-            request: caller.is_some().then_some(id),
+            request: caller.as_ref().map(|(_, within)| (id, *within)),
         };
-        connection.waiting.extend(caller.map(|caller| (id, caller)));
+        connection
+            .waiting
+            .extend(caller.map(|(caller, _)| (id, caller)));
         connection
             .outbound
             .entry(service)
@@ -147,7 +151,7 @@ impl Transport for Endpoint {
         within: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (caller, response) = oneshot::channel();
-        let sent = self.send(node, service, body, Some(caller));
+        let sent = self.send(node, service, body, Some((caller, within)));
         Box::pin(async move {
             sent?;
             match timeout(within, response).await {

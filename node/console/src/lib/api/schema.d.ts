@@ -1145,6 +1145,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/cluster/overload": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the nodes that turned clients away in the last minute, and why. */
+        get: operations["getClusterOverload"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/cluster/replace-after": {
         parameters: {
             query?: never;
@@ -5628,6 +5645,13 @@ export interface components {
              */
             shards_served: number;
         };
+        /** @description The overload of all nodes in the last minute. */
+        ClusterOverload: {
+            /** @description One item per node and cause, sorted by node ID. */
+            items: components["schemas"]["NodeOverload"][];
+            /** @description The nodes that did not respond. Until every node runs release 0.4, these are all other nodes. */
+            missing_nodes: number[];
+        };
         /** @description The recent usage of all nodes. */
         ClusterUsage: {
             /**
@@ -7149,6 +7173,28 @@ export interface components {
             why: string[];
             /** @description Failure domain. */
             zone: string;
+        };
+        /** @description One reason why a node turns clients away. */
+        NodeOverload: {
+            /** @description `connect_rate`, `shadow_rate`, `message_rate`, `connection_limit`, `half_open_limit`, `session_limit`, `http_limit` or `memory`. */
+            cause: string;
+            /** @description The cause and its remedy. */
+            detail: string;
+            /**
+             * Format: int64
+             * @description The node ID.
+             */
+            node: number;
+            /**
+             * Format: int64
+             * @description Rejected connects or requests since the last minute without any. Delayed messages, and connects that the kernel drops, are not included.
+             */
+            rejected: number;
+            /**
+             * Format: int64
+             * @description The time since the node last turned a client away.
+             */
+            seconds_ago: number;
         };
         /**
          * @description The health of a node.
@@ -12765,6 +12811,26 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    getClusterOverload: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The causes of overload */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterOverload"];
+                };
             };
         };
     };

@@ -48,14 +48,21 @@
   const cluster = load(
     async (signal) => {
       if (!session.may('cluster')) return undefined;
-      const [whole, nodes, readiness, quarantine] = await Promise.all([
+      const [whole, nodes, readiness, overload, quarantine] = await Promise.all([
         ok(api.GET('/api/v1/cluster', { signal })),
         ok(api.GET('/api/v1/cluster/nodes', { signal })),
-        // Errors of these two requests are ignored, because the node list shows their cause.
+        // Errors of these requests are ignored, because the node list shows their cause.
         api.GET('/readyz', { params: { query: { verbose: '' } }, signal }),
+        api.GET('/api/v1/cluster/overload', { signal }),
         session.may('devices') ? api.GET('/api/v1/quarantine', { signal }) : undefined,
       ]);
-      return { ...whole, items: nodes.items, warnings: readiness.data?.warnings, quarantined: quarantine?.data?.items };
+      return {
+        ...whole,
+        items: nodes.items,
+        warnings: readiness.data?.warnings,
+        overload: overload.data?.items,
+        quarantined: quarantine?.data?.items,
+      };
     },
     { every: 10 },
   );
@@ -96,6 +103,7 @@
       cluster: cluster.value,
       nodes: cluster.value?.items,
       warnings: cluster.value?.warnings,
+      overload: cluster.value?.overload,
       quarantined: cluster.value?.quarantined,
       rollouts: rollouts.value?.items,
       stalled: rollouts.value?.stalled,

@@ -54,3 +54,10 @@ test('a rollout needs attention when it has waited ten minutes for absent device
   expect(titles({ rollouts: [rollout] })).toEqual([]);
   expect(titles({ rollouts: [rollout], stalled: ['r'] })).toEqual(['Rollout r is waiting for absent devices']);
 });
+
+test('a node that turns clients away is listed with its cause', () => {
+  const overload = [{ node: 2, cause: 'session_limit', detail: 'a limit is reached', rejected: 12, seconds_ago: 1 }];
+  expect(findIssues({ now, overload })).toMatchObject([
+    { title: 'Node 2 turns clients away: 12 rejected', detail: 'Cause: a limit is reached.' },
+  ]);
+});

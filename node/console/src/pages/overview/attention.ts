@@ -32,6 +32,7 @@ export interface OverviewData {
   nodes?: Schemas['Node'][];
   /** Readiness warnings of the node that serves the console. */
   warnings?: string[];
+  overload?: Schemas['NodeOverload'][];
   quarantined?: Schemas['Quarantined'][];
   rollouts?: Schemas['RolloutStatus'][];
   /** The names of the rollouts that wait only for absent devices. */
@@ -52,6 +53,7 @@ export function findIssues(known: OverviewData): Issue[] {
   const all = [
     ...shardIssues(known.cluster),
     ...(hasNodeAlert ? [] : (known.nodes ?? [])).flatMap(nodeIssues),
+    ...(known.overload ?? []).map(overloadIssue),
     ...alerts.map(alertIssue),
     ...(known.fleet?.sites ?? []).filter((site) => !isTold('site', site.name)).flatMap(siteIssues),
     ...fleetIssues(known.fleet, alerts),
@@ -129,6 +131,14 @@ function nodeIssues({ id, state, why }: Schemas['Node']): Issue[] {
   const tone = state === 'down' || state === 'unreachable' ? 'bad' : state === 'degraded' ? 'warn' : 'info';
   const [title, detail] = [`Node ${id} is ${state}`, capitalize(why.join('; '))];
   return [{ key: `node ${id}`, tone, title, detail, side: 'ours', href: '/cluster', button: 'Open cluster' }];
+}
+
+function overloadIssue({ node, cause, detail, rejected }: Schemas['NodeOverload']): Issue {
+  return {
+    ...warningIssue(`node ${String(node)} turns clients away${rejected > 0 ? `: ${count(rejected)} rejected` : ''}`),
+    key: `overload ${String(node)} ${cause}`,
+    detail: `Cause: ${detail}.`,
+  };
 }
 
 function warningIssue(text: string): Issue {

@@ -32,8 +32,9 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
         return Err(CommandError::from_response(status, &body));
     };
     let cluster = tokio::join!(
-        Box::pin(check(client, "nodes", nodes)),
-        Box::pin(check(client, "shards", shards))
+        Box::pin(check(client, "nodes", "nodes", nodes)),
+        Box::pin(check(client, "shards", "shards", shards)),
+        Box::pin(check(client, "load", "overload", overload))
     );
     report.insert("cluster_checks".to_owned(), json!(cluster));
     let shown = style.render(&body, table);
@@ -44,14 +45,19 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
     }
 }
 
-async fn check(client: &Client, list: &str, assess: fn(&Value) -> (&'static str, String)) -> Value {
+async fn check(
+    client: &Client,
+    name: &str,
+    list: &str,
+    assess: fn(&Value) -> (&'static str, String),
+) -> Value {
     let path = ["api", "v1", "cluster", list];
     let (state, detail) = match timeout(CLUSTER_TIMEOUT, client.get(&path, &[])).await {
         Ok(Ok(body)) => assess(&body),
         Ok(Err(failure)) => ("unknown", failure.to_string()),
         Err(_elapsed) => ("unknown", format!("no response within {CLUSTER_TIMEOUT:?}")),
     };
-    json!({ "name": list, "state": state, "detail": detail })
+    json!({ "name": name, "state": state, "detail": detail })
 }
 
 fn nodes(body: &Value) -> (&'static str, String) {
@@ -91,6 +97,34 @@ fn shards(body: &Value) -> (&'static str, String) {
         state,
         format!("{detail}; see `umbel ctl shard list --trouble`"),
     )
+}
+
+fn overload(body: &Value) -> (&'static str, String) {
+    let mut details: Vec<_> = items(body, "items")
+        .map(|item| {
+            format!(
+                "node {} turns clients away ({} rejected, last {} s ago) because {}",
+                item["node"],
+                item["rejected"],
+                item["seconds_ago"],
+                text(&item["detail"])
+            )
+        })
+        .collect();
+    let state = if details.is_empty() {
+        "unknown"
+    } else {
+        "degraded"
+    };
+
+    details.extend(items(body, "missing_nodes").map(|node| format!("no report from node {node}")));
+    if details.is_empty() {
+        return (
+            "ok",
+            "no client was turned away in the last minute".to_owned(),
+        );
+    }
+    (state, details.join("; "))
 }
 
 fn table(body: &Value, style: Style) -> String {

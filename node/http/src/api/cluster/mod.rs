@@ -4,6 +4,7 @@
 //! preflight, which the API never approves.
 
 mod connections;
+mod overload;
 pub(super) mod usage;
 
 use std::{ops::RangeInclusive, time::Duration};
@@ -47,6 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
         get,
         nodes,
         usage::get,
+        overload::get,
         connections::get,
         connections::rebalance,
         drain,

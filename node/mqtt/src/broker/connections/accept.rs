@@ -1,12 +1,13 @@
 //! Dispatches a client's publish: shadow requests go to the fleet, and every message goes to its
 //! subscribers.
 
-use std::{num::NonZeroU16, sync::Arc};
+use std::{num::NonZeroU16, sync::Arc, time::Duration};
 
 use super::Connections;
 use crate::{
     broker::{
         common::Common,
+        diagnostics::{TraceEvent, TraceInput},
         fleet::FleetError,
         mailbox::{Inbound, Mailbox},
         reject::Rejection,
@@ -14,16 +15,34 @@ use crate::{
         routing::Attempt,
         ticket::{Completer, Outcome, Pending, start},
     },
+    packet::Publish,
     reason::ReasonCode,
 };
+use umbel_actors::{PublishAdmission, PublishTurn};
 use umbel_core::{
     ids::{ClientId, DeviceId, SessionEpoch},
-    message::Message,
+    message::{Message, Qos},
     shadow::{Origin, Request},
     topic::aws::{self, AwsTopic},
 };
 
 impl Connections {
+    /// Runs admission control. `waited` is the time that the client has spent in it lately.
+    pub(crate) fn admit(
+        &self,
+        client: &ClientId,
+        publish: &Publish,
+        waited: Duration,
+    ) -> PublishTurn {
+        match (aws::parse(&publish.topic), self.common.fleet()) {
+            (Some(AwsTopic::Shadow(topic)), Some(fleet)) if topic.request().is_some() => {
+                fleet.admit_shadow(client, &topic.device, waited)
+            },
+            _ if publish.qos > Qos::AtMostOnce => self.backpressure.admit(),
+            _ => PublishTurn::Now(PublishAdmission::default()),
+        }
+    }
+
     /// Handles an authorized publish. As on AWS, subscribers of a shadow request's topic also
     /// receive it. With `is_patient`, a late acknowledgment is preferred to a disconnect.
     pub(crate) fn accept(
@@ -31,6 +50,7 @@ impl Connections {
         message: Message,
         attempt: Attempt<'_>,
         is_patient: bool,
+        admission: PublishAdmission,
     ) -> Pending {
         if let Some(asked) = self.provision(&message) {
             return asked;
@@ -45,17 +65,51 @@ impl Connections {
             self.common.extensions.stream_file(&message);
             let executed = self.handle_execution_message(&message);
             let routed = self.routing.route_from(message, attempt, patience);
-            return match executed {
+            let stored = match executed {
                 Some(executed) => routed.and(executed),
                 None => routed,
             };
+            return release_after(stored, admission);
         };
         let asked = ShadowRequestSource {
             client: message.publisher.clone(),
             topic: message.topic.clone(),
         };
         let routed = self.routing.route_from(message, attempt, patience);
-        routed.and(self.send_shadow_request(device, request, is_patient, asked))
+        if admission.is_rejected {
+            self.reject_shadow_request(&device, &request, &asked);
+            return release_after(routed, admission).and(Pending::Ready(Outcome::Done));
+        }
+        let executed = self.send_shadow_request(device, request, is_patient, asked);
+        start(Box::pin(async move {
+            let outcome = executed.await;
+            // The request's subscribers can be stalled, which says nothing about its owner.
+            drop(admission);
+            routed.outcome().await.and(outcome)
+        }))
+    }
+
+    /// Leaves `last_error` unchanged, because that write would add to the overload.
+    fn reject_shadow_request(
+        &self,
+        device: &DeviceId,
+        request: &Request,
+        source: &ShadowRequestSource,
+    ) {
+        self.meters().shadows_rejected.increment(1);
+        if let Some(client) = &source.client {
+            self.common.tracer.record(client.as_str(), || {
+                TraceInput::new(
+                    TraceEvent::Refused,
+                    &source.topic,
+                    "shadow: the cluster is overloaded".to_owned(),
+                )
+            });
+            let fleet = self.common.fleet();
+            if let Some(response) = fleet.and_then(|fleet| fleet.reject_shadow(device, request)) {
+                self.send_response(client, response);
+            }
+        }
     }
 
     fn send_shadow_request(
@@ -64,13 +118,16 @@ impl Connections {
         request: Request,
         is_patient: bool,
         message: ShadowRequestSource,
-    ) -> Pending {
-        let Some(fleet) = self.common.fleet() else {
-            return Pending::Ready(Outcome::Unavailable);
-        };
-        let asked = fleet.shadow(device, request, is_patient);
+    ) -> impl Future<Output = Outcome> + use<> {
+        let asked = self
+            .common
+            .fleet()
+            .map(|fleet| fleet.shadow(device, request, is_patient));
         let common = Arc::clone(&self.common);
-        start(Box::pin(async move {
+        async move {
+            let Some(asked) = asked else {
+                return Outcome::Unavailable;
+            };
             match asked.await {
                 Ok(()) => Outcome::Done,
                 Err(FleetError::Rejected(why)) => {
@@ -79,12 +136,12 @@ impl Connections {
                     message.rejected(&common, &why.to_string());
                     Outcome::Done
                 },
-                Err(FleetError::Busy) => Outcome::QuotaExceeded,
+                Err(FleetError::Busy | FleetError::SessionLimit) => Outcome::QuotaExceeded,
                 Err(FleetError::NotListed | FleetError::Superseded | FleetError::Unavailable) => {
                     Outcome::Unavailable
                 },
             }
-        }))
+        }
     }
 
     /// After the effect of a QoS 2 message completes, records its packet identifier (durably for a
@@ -132,6 +189,17 @@ impl Connections {
             home.lock().inbound.insert(id, entry);
         }
     }
+}
+
+/// Keeps the admission's permit, if it has one, until the work is done.
+fn release_after(work: Pending, admission: PublishAdmission) -> Pending {
+    let Some(permit) = admission.permit else {
+        return work;
+    };
+    work.then(move |outcome| {
+        drop(permit);
+        outcome
+    })
 }
 
 /// The sender and topic of a shadow request.

@@ -1,7 +1,7 @@
 //! Admission checks for authenticated clients.
 
 use umbel_core::{
-    ids::ClientId,
+    overload::Cause,
     topic::{allows_retained, check_name, is_bridge_state},
 };
 
@@ -12,6 +12,8 @@ use crate::{
     packet::{Connect, Will},
     reason::{ProtocolVersion, ReasonCode},
 };
+
+pub(super) const SESSION_LIMIT_REACHED: &str = "mqtt.sessions_max is reached";
 
 /// Reason code, topic concerned and human-readable detail of a rejected CONNECT.
 pub(super) type AdmissionError<'a> = (ReasonCode, &'a str, &'static str);
@@ -42,11 +44,10 @@ impl Connections {
                 .map_err(|(reason, detail)| (reason, will.topic.as_str(), detail))?;
         }
         match self.connected.get(&identity.client) {
-            None if self.is_full_for(&identity.client) => Err((
-                ReasonCode::QuotaExceeded,
-                "",
-                "mqtt.sessions_max is reached",
-            )),
+            None if self.is_full_for(connect) => {
+                self.common.config.shedder.record(Cause::SessionLimit, 1);
+                Err((ReasonCode::QuotaExceeded, "", SESSION_LIMIT_REACHED))
+            },
             Some(known)
                 if known.is_connected()
                     && !self
@@ -61,12 +62,12 @@ impl Connections {
         }
     }
 
-    /// Returns whether the limit on connections or durable sessions is reached. A client's existing
-    /// session does not count as new.
-    fn is_full_for(&self, client: &ClientId) -> bool {
-        let most = self.common.config.sessions_max;
-        self.connected.len() >= most
-            || self.sessions.homes.len() >= most && self.sessions.homes.get(client).is_none()
+    /// Returns whether the client asks for a new non-persistent session, and this node has no room
+    /// for it. Only its owner knows whether a persistent session exists, so the owner limits those.
+    fn is_full_for(&self, connect: &Connect) -> bool {
+        connect.clean_start
+            && self.negotiate(connect).expiry == 0
+            && self.connected.len() >= self.common.config.sessions_max
     }
 
     /// Validates and authorizes a will like a publish (T10).

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use rand::Rng;
-use umbel_actors::ports::BoxFuture;
+use umbel_actors::{caller, ports::BoxFuture};
 use umbel_core::{
     device::{self, Kind, events},
     ids::{ClientId, SessionEpoch},
@@ -14,6 +14,7 @@ use umbel_core::{
 
 use super::{
     Connections,
+    admission::SESSION_LIMIT_REACHED,
     window::{AttachError, ProxyLink},
 };
 use crate::{
@@ -39,8 +40,8 @@ const ASSIGNED_CHARACTERS: usize = 20;
 const RETRY_SECONDS: std::ops::RangeInclusive<u32> = 2..=10;
 
 /// Negotiated session expiry and keep-alive, in seconds.
-struct NegotiatedSettings {
-    expiry: u32,
+pub(super) struct NegotiatedSettings {
+    pub(super) expiry: u32,
     keep_alive: u16,
 }
 
@@ -83,8 +84,8 @@ impl Connections {
                 ..ConnAck::refused(reason)
             });
         }
-        let connections = Arc::clone(self);
-        let opening = tokio::spawn(async move { connections.open(connect, identity, peer).await });
+        let opening = Arc::clone(self).open(connect, identity, peer);
+        let opening = tokio::spawn(caller::with_departure(caller::departure(), opening));
         let opened = opening.await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot open a session");
             Err(ReasonCode::UnspecifiedError)
@@ -205,7 +206,7 @@ impl Connections {
         Ok((session, answer))
     }
 
-    fn negotiate(&self, connect: &Connect) -> NegotiatedSettings {
+    pub(super) fn negotiate(&self, connect: &Connect) -> NegotiatedSettings {
         let longest = self.expiry_max();
         let expiry = match connect.version {
             ProtocolVersion::V5 => connect.session_expiry.unwrap_or(0).min(longest),
@@ -439,6 +440,8 @@ fn build_rejection(reason: ReasonCode) -> ConnAck {
     ) {
         let seconds = rand::rng().random_range(RETRY_SECONDS);
         answer.reason_string = Some(format!("try again in {seconds} s"));
+    } else if reason == ReasonCode::QuotaExceeded {
+        answer.reason_string = Some(SESSION_LIMIT_REACHED.to_owned());
     } else if reason == ReasonCode::NotAuthorized {
         answer.reason_string = Some("the device is not listed".to_owned());
     }
@@ -448,6 +451,7 @@ fn build_rejection(reason: ReasonCode) -> ConnAck {
 const fn reason_of(error: FleetError) -> ReasonCode {
     match error {
         FleetError::NotListed => ReasonCode::NotAuthorized,
+        FleetError::SessionLimit => ReasonCode::QuotaExceeded,
         FleetError::Busy => ReasonCode::ServerBusy,
         FleetError::Rejected(_) | FleetError::Superseded | FleetError::Unavailable => {
             ReasonCode::ServerUnavailable

@@ -68,6 +68,28 @@ impl Connections {
         });
     }
 
+    /// Sends a response only to the requester, without the help of any owner. A proxy does not know
+    /// its session's subscriptions, so it always gets the response.
+    pub(super) fn send_response(&self, client: &ClientId, message: Message) {
+        let Some(mailbox) = self.connected.get(client) else {
+            return;
+        };
+        let mut is_wanted = mailbox.is_proxy();
+        let mut ids = Vec::new();
+        let state = mailbox.lock();
+        for (filter, options) in &state.subscriptions {
+            if filter.matches(&message.topic) {
+                is_wanted = true;
+                ids.extend(options.id);
+            }
+        }
+        drop(state);
+
+        if is_wanted && !self.send_with(client, message, ids) {
+            self.common.record_queue_overflow(client, "", 1);
+        }
+    }
+
     fn send_with(
         &self,
         client: &ClientId,

@@ -6,6 +6,7 @@
 
 mod accept;
 mod admission;
+mod backpressure;
 mod connect;
 mod direct;
 mod evict;
@@ -22,7 +23,10 @@ use std::{
 use parking_lot::Mutex;
 use umbel_actors::TakeoverLimiter;
 
-pub(crate) use self::window::{FilterResults, ProxyLink};
+pub(crate) use self::{
+    backpressure::Retrying,
+    window::{FilterResults, ProxyLink},
+};
 use super::{
     common::Common, config::Config, mailbox::Mailboxes, metrics::Meters, routing::Routing,
     sessions::Sessions,
@@ -35,6 +39,7 @@ pub(crate) struct Connections {
     /// The mailboxes of this node's connections.
     pub(super) connected: Arc<Mailboxes>,
     windows: window::ProxyShared,
+    pub(crate) backpressure: Arc<backpressure::Backpressure>,
     take_overs: TakeoverLimiter,
     /// Server references for drained clients.
     pub(super) other_servers: Mutex<Vec<String>>,
@@ -51,6 +56,7 @@ impl Connections {
         let connected = Arc::<Mailboxes>::default();
         let sessions = Sessions::new(Arc::clone(&common), Arc::clone(&connected));
         Arc::new_cyclic(|this| Self {
+            backpressure: backpressure::Backpressure::new(Arc::clone(&common)),
             common,
             routing: Arc::clone(&sessions.routing),
             sessions,

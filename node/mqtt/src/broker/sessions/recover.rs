@@ -294,7 +294,6 @@ impl Sessions {
             // The session may have ended since the scan. If it ends later, this mailbox is removed
             // with it.
             let is_one = place.get(&client).is_none()
-                && self.homes.len() < self.common.config.sessions_max
                 && self.is_shard_ready(shard)
                 && fleet.lookup_session(&client) == SessionLookup::Session;
             if is_one {

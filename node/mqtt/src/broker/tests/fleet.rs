@@ -30,9 +30,9 @@ use crate::{
 
 const SHARDS: u16 = 4;
 
-struct Node {
+pub(super) struct Node {
     ledger: MemoryLedger,
-    broker: Arc<Broker>,
+    pub(super) broker: Arc<Broker>,
     clock: Arc<TestClock>,
     running: Running,
     rounds: GatewayTasks,
@@ -40,7 +40,7 @@ struct Node {
 }
 
 impl Node {
-    async fn start(ledger: MemoryLedger, clock: Arc<TestClock>, boot: Boot) -> Self {
+    pub(super) async fn start(ledger: MemoryLedger, clock: Arc<TestClock>, boot: Boot) -> Self {
         let shared: Arc<dyn Ledger> = Arc::new(ledger.clone());
         let nodes: Arc<dyn Nodes> =
             Arc::new(OneNode::with_boot(NodeId(1), boot, Arc::clone(&shared)));
@@ -53,7 +53,10 @@ impl Node {
         );
         let outbox: Arc<dyn Outbox> = Arc::clone(&broker) as _;
         let (fleet, running) = LocalFleet::start(
-            FleetConfig::default(),
+            FleetConfig {
+                shedder: broker.shedder().clone(),
+                ..FleetConfig::default()
+            },
             shared,
             nodes,
             outbox,
@@ -90,7 +93,7 @@ impl Node {
         next
     }
 
-    async fn connect(&self, hello: ConnectBuilder) -> Client {
+    pub(super) async fn connect(&self, hello: ConnectBuilder) -> Client {
         let client = ClientId::parse(&hello.name).expect("valid");
         let identity = Identity {
             until: None,

@@ -27,6 +27,7 @@ mod moves;
 mod net;
 mod obsolete;
 mod outbound;
+mod overload;
 mod peer_bytes;
 mod properties;
 mod qos;

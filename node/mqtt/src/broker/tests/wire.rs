@@ -298,3 +298,53 @@ async fn every_qos_crosses_versions_and_is_queued_for_offline_clients() {
     assert!(retained);
     assert_eq!(node.broker.totals().retained, 2);
 }
+
+#[tokio::test]
+async fn g6_packets_behind_a_waiting_shadow_request_survive_a_close_and_a_takeover() {
+    const CONNECT: &[u8] = b"\x10\x0E\0\x04MQTT\x04\x02\0\0\0\x02d0";
+    const GET: &[u8] = b"\x30\x1B\0\x19$aws/things/d0/shadow/get";
+    let node = Node::start().await;
+    let (watcher, mut events) = node.v3_client("watcher", true);
+    watcher
+        .subscribe("$aws/events/presence/disconnected/d0", QoS::AtMostOnce)
+        .await
+        .expect("sent");
+    until(&mut events, |packet| {
+        matches!(packet, Incoming::SubAck(_)).then_some(())
+    })
+    .await;
+    let _permits = super::overload::fill_window(&node.broker);
+    let connect = async || {
+        let mut stream = TcpStream::connect(node.address).await.expect("it listens");
+        stream.write_all(CONNECT).await.expect("open");
+        stream.read_exact(&mut [0; 4]).await.expect("a CONNACK");
+        stream
+    };
+
+    for ending in ["close", "reset", "takeover"] {
+        let mut device = connect().await;
+        // The PINGRESP fails on a socket that was reset.
+        device
+            .write_all(&[&[0xC0, 0], GET, GET, &[0xE0, 0]].concat())
+            .await
+            .expect("open");
+        if ending == "reset" {
+            device.set_zero_linger().expect("supported");
+        }
+        let _successor = if ending == "takeover" {
+            Some(connect().await)
+        } else {
+            drop(device);
+            None
+        };
+
+        let event = until(&mut events, |packet| {
+            let Incoming::Publish(event) = packet else {
+                return None;
+            };
+            Some(String::from_utf8_lossy(&event.payload).into_owned())
+        })
+        .await;
+        assert!(event.contains("CLIENT_INITIATED"), "{ending}: {event}");
+    }
+}

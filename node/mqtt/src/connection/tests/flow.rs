@@ -221,3 +221,27 @@ fn an_open_connection_is_small() {
     let size = size_of::<ConnectionTask<TcpStream, BrokerAdmission>>();
     assert!(size <= 448, "{size} bytes with the broker's session");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_ping_overtakes_messages_that_wait_for_long() {
+    let version = ProtocolVersion::V311;
+    let mut served = served();
+    mqtt_handshake(&mut served.client, version, 0).await;
+    served.admission.change(|script| {
+        script.is_busy = true;
+        script.wants_pings = true;
+    });
+
+    // The first packet ID has the bytes of a PINGREQ.
+    let bytes = [
+        &publish(version, 0xC000, 200)[..],
+        &[0xC0, 0],
+        &publish(version, 2, 1),
+    ]
+    .concat();
+    served.client.write_all(&bytes).await.expect("open");
+    expect(&mut served.client, &[0xD0, 0]).await;
+
+    served.admission.change(|script| script.is_busy = false);
+    expect(&mut served.client, &[0x40, 2, 0xC0, 0, 0x40, 2, 0, 2]).await;
+}

@@ -35,7 +35,7 @@ fn serve<S: Stream>(edge: &Arc<ServerContext<TestAdmission>>, stream: S) -> Join
     let peer = peer();
     let admitted = edge
         .half_open
-        .admit(Some(peer.address.ip()), edge.now())
+        .admit(Some(peer.address.ip()))
         .expect("below the limit");
     let permit = Arc::clone(&edge.connections)
         .try_acquire_owned()

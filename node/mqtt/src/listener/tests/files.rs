@@ -8,7 +8,7 @@ use super::{TransportConfig, run};
 use crate::{
     limits::Limits,
     reason::ProtocolVersion,
-    testing::{connect, eventually, mqtt_handshake},
+    testing::{connect, mqtt_handshake},
 };
 
 fn open_files() -> u64 {
@@ -89,10 +89,6 @@ async fn without_files_the_loop_waits_refuses_and_recovers() {
         refused > 30,
         "{refused} were refused while there was no file"
     );
-    eventually("new clients are served", || {
-        let mut fresh = TcpStream::connect(running.address).expect("queued");
-        std::io::Write::write_all(&mut fresh, &connect(ProtocolVersion::V5, 0)).is_ok()
-            && running.admission.change(|script| script.peers.len()) > opened
-    })
-    .await;
+    let fresh = tokio::net::TcpStream::connect(running.address).await;
+    mqtt_handshake(&mut fresh.expect("open"), ProtocolVersion::V5, 0).await;
 }

@@ -1,6 +1,7 @@
 //! Listeners over loopback sockets, with real bytes.
 
 mod files;
+mod overload;
 mod pause;
 mod tcp;
 mod tls;

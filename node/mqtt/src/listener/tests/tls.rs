@@ -213,36 +213,69 @@ async fn a_handshake_times_out_and_plaintext_is_rejected() {
     assert_eq!(running.admission.change(|script| script.peers.len()), 0);
 }
 
-/// A stalled handshake must release its permit after a while, so that others can proceed.
+fn client_hello(authority: &TestCa, version: &'static rustls::SupportedProtocolVersion) -> Vec<u8> {
+    let config = ClientConfig::builder_with_provider(umbel_pki::provider())
+        .with_protocol_versions(&[version])
+        .expect("supported")
+        .with_root_certificates(Arc::clone(&authority.roots))
+        .with_no_client_auth();
+    let name = ServerName::try_from("localhost").expect("a name");
+    let mut client = rustls::ClientConnection::new(Arc::new(config), name).expect("a client");
+    let mut bytes = Vec::new();
+    client.write_tls(&mut bytes).expect("a hello");
+    bytes
+}
+
 #[tokio::test]
-async fn a_stalled_handshake_releases_its_permit() {
+async fn a_handshake_holds_no_permit_while_it_waits_for_its_client() {
     let authority = TestCa::new();
     let wire =
         TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
-    let limits = Limits {
-        handshakes_max: 1,
-        handshake_hold: Duration::from_millis(200),
-        ..Limits::default()
-    };
-    let running = run(wire, false, limits);
-    let mut idle = Vec::new();
-    for _ in 0..3 {
-        let name = ServerName::try_from("localhost").expect("a name");
-        let config = Arc::clone(authority.client(None, &[]).config());
-        let mut hello = rustls::ClientConnection::new(config, name).expect("a client");
-        let mut bytes = Vec::new();
-        hello.write_tls(&mut bytes).expect("a hello");
+    let running = run(
+        wire,
+        false,
+        Limits {
+            handshakes_max: 1,
+            ..Limits::default()
+        },
+    );
+
+    let mut slow = Vec::new();
+    for version in rustls::ALL_VERSIONS {
         let mut stream = TcpStream::connect(running.address)
             .await
             .expect("it listens");
-        stream.write_all(&bytes).await.expect("open");
-        idle.push(stream);
+        stream
+            .write_all(&client_hello(&authority, version))
+            .await
+            .expect("open");
+        expect(&mut stream, &[0x16]).await;
+        assert!(!running.listeners.edge.is_congested());
+        slow.push(stream);
     }
-    assert_eq!(idle.len(), 3);
-    let mut stream = dial(&running, &authority.client(None, &[]))
+    assert_eq!(slow.len(), 2);
+
+    let stream = dial(&running, &authority.client(None, &[])).await;
+    assert_usable(&mut stream.expect("trusted")).await;
+}
+
+#[tokio::test]
+async fn a_client_that_left_after_its_hello_gets_no_handshake() {
+    let authority = TestCa::new();
+    let wire =
+        TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
+    let running = run(wire, false, Limits::default());
+
+    let mut stream = TcpStream::connect(running.address)
         .await
-        .expect("trusted");
-    assert_usable(&mut stream).await;
+        .expect("it listens");
+    stream
+        .write_all(&client_hello(&authority, &rustls::version::TLS13))
+        .await
+        .expect("open");
+    stream.shutdown().await.expect("open");
+
+    assert_eq!(read_remaining(&mut stream).await, b"");
 }
 
 /// Delivers 20,000 bytes and returns the size of the largest TLS record from the server.

@@ -1,5 +1,6 @@
 //! TLS configuration of listeners, and handshake limits.
 
+mod limiter;
 mod record_size;
 
 use std::{fmt, sync::Arc};
@@ -12,16 +13,13 @@ use rustls::{
     server::{Acceptor, ClientHello, WebPkiClientVerifier},
 };
 use thiserror::Error;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    sync::Semaphore,
-    time::timeout,
-};
+use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, server::TlsStream};
 use umbel_pki::ServerTls;
 
+pub use self::limiter::HandshakeLimiter;
 use self::record_size::RecordingStream;
-use crate::limits::Limits;
+use crate::{connection::Stream, limits::Limits, listener::IdleTimer};
 
 /// ALPN names for MQTT: the one that AWS clients use on port 443, and the standard one.
 const ALPN_MQTT: [&[u8]; 2] = [b"x-amzn-mqtt-ca", b"mqtt"];
@@ -163,24 +161,22 @@ impl fmt::Debug for TlsHandle {
 }
 
 #[derive(Debug, Error)]
-pub(crate) enum HandshakeError {
+pub enum HandshakeError {
     #[error("tls handshake failed: {0}")]
     Tls(std::io::Error),
     #[error("tls handshake timed out")]
     Timeout,
-    #[error("stopping")]
-    Stopping,
+    #[error("the client left during the tls handshake")]
+    Abandoned,
 }
 
 /// Runs one handshake. Record payloads are limited to `record_bytes_max`, or to the client's limit
 /// if it is lower.
-///
-/// Reading the `ClientHello` is cheap and needs no permit. The rest is CPU-intensive and takes one.
-/// A slow client loses its permit after `handshake_hold` and continues without it.
-pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) async fn accept<S: Stream>(
     mut stream: S,
     (handle, record_bytes_max): (&TlsHandle, Option<usize>),
-    permits: &Semaphore,
+    limiter: &HandshakeLimiter,
+    idle: &IdleTimer,
     limits: &Limits,
 ) -> Result<TlsStream<S>, HandshakeError> {
     let handshake = async {
@@ -196,19 +192,8 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
             Arc::make_mut(&mut config).max_fragment_size =
                 Some(payload.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);
         }
-        // An error means that the semaphore is closed.
-        let permit = permits
-            .acquire()
-            .await
-            .ok()
-            .ok_or(HandshakeError::Stopping)?;
-        let mut finish = std::pin::pin!(start.into_stream(config));
-        let first = timeout(limits.handshake_hold, finish.as_mut()).await;
-        drop(permit);
-        match first {
-            Ok(done) => done.map_err(HandshakeError::Tls),
-            Err(_) => finish.await.map_err(HandshakeError::Tls),
-        }
+        idle.begin_tls();
+        limiter.finish(start, config, || idle.pause()).await
     };
     timeout(limits.handshake_timeout, handshake)
         .await

@@ -21,6 +21,7 @@ use crate::{
     },
     cluster::{
         handover::{GetHandover, HandoverStatus},
+        overload::{GetOverload, NodeOverload},
         rebalance::ShedConnections,
         report::NodeReport,
         service::{FindCertificateClients, GetReport},
@@ -66,6 +67,7 @@ requests! {
         RuleStatuses(GetRuleStatuses) since V0_3,
         ReadArtifact(ReadArtifact) since V0_3,
         FetchArtifact(FetchArtifact) since V0_3,
+        Overload(GetOverload) since V0_4,
     }
 }
 
@@ -93,5 +95,6 @@ responses! {
         Backup(BackupResponse),
         RuleStatuses(Vec<(Name, RuleStatus)>),
         Bytes(bytes::Bytes),
+        Overload(Vec<NodeOverload>),
     }
 }

@@ -21,6 +21,7 @@ use crate::{
         SendDirect,
     },
     cluster::{
+        overload::{GetOverload, NodeOverload},
         rebalance::ShedConnections,
         report::{NodeReport, ReplicaReport},
         service::{FindCertificateClients, GetReport},
@@ -598,4 +599,17 @@ fn backup_and_archive_messages_keep_their_encoding() {
         &NodeResponse::Inherited(InheritedResponse::Archived(None)),
         "110200",
     );
+}
+
+#[test]
+fn overload_encoding_is_stable() {
+    let item = NodeOverload {
+        node: 1,
+        cause: "c".to_owned(),
+        detail: "d".to_owned(),
+        rejected: 2,
+        seconds_ago: 3,
+    };
+    assert_encoding(&NodeRequest::Overload(GetOverload), "19");
+    assert_encoding(&NodeResponse::Overload(vec![item]), "150101016301640203");
 }

@@ -52,7 +52,7 @@ pub(crate) enum AttachError {
     Unavailable,
     /// A newer connection has taken over.
     Stale,
-    /// The owner has reached its session limit.
+    /// An owner of release 0.3 or older has reached its session limit.
     Full,
 }
 
@@ -160,7 +160,6 @@ impl Connections {
                 },
                 Err(AttachRejection::NotOwner) => AttachOutcome::Retry,
                 Err(AttachRejection::Stale) => AttachOutcome::Stale,
-                Err(AttachRejection::Full) => AttachOutcome::Full,
             };
         }
         let generation = request.generation;

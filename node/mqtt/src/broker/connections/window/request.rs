@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use umbel_core::{
     ids::{NodeId, SessionEpoch},
     topic::Filter,
@@ -33,7 +33,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Total retry time for requests that MQTT cannot reject, where a failure closes the connection.
 const LONG_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which an unanswered request checks whether its shard has another owner.
+const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -74,7 +75,7 @@ impl Connections {
                 Some(owner) if owner.node == self.common.nodes.me() => {
                     Some(self.sessions.handle_request(owner.node, ask).await)
                 },
-                Some(owner) => self.request_remote(owner.node, ask).await,
+                Some(owner) => self.request_remote(window, owner.node, ask).await,
                 None => None,
             };
             match reply {
@@ -238,18 +239,34 @@ impl Connections {
                     .handle_request(self.common.nodes.me(), ask)
                     .await,
             ),
-            Route::Remote(node) => self.request_remote(node, ask).await,
+            Route::Remote(node) => self.request_remote(window, node, ask).await,
             Route::Unavailable => None,
         })
     }
 
-    async fn request_remote(&self, node: NodeId, ask: SessionRequest) -> Option<SessionResponse> {
-        match self
-            .common
-            .peers
-            .request(node, peers::PeerRequest::Home(ask), RPC_TIMEOUT)
-            .await
-        {
+    /// Waits for a slow owner, because a second copy of the request would only add to its load.
+    async fn request_remote(
+        &self,
+        window: &Mailbox,
+        node: NodeId,
+        ask: SessionRequest,
+    ) -> Option<SessionResponse> {
+        let is_owner = || {
+            self.session_owner(window.shard())
+                .is_some_and(|owner| owner.node == node)
+        };
+        let mut pending =
+            self.common
+                .peers
+                .request(node, peers::PeerRequest::Home(ask), LONG_RETRY_TIMEOUT);
+        let response = loop {
+            match timeout(OWNER_CHECK_INTERVAL, &mut pending).await {
+                Ok(response) => break response,
+                Err(_slow) if is_owner() => {},
+                Err(_moved) => return None,
+            }
+        };
+        match response {
             Ok(peers::PeerResponse::Home(reply)) => Some(reply),
             Ok(peers::PeerResponse::Routes(_)) => None,
             Err(error) => {

@@ -27,8 +27,6 @@ pub(crate) enum AttachRejection {
     NotOwner,
     /// A newer connection or attempt has already attached.
     Stale,
-    /// There are too many sessions.
-    Full,
 }
 
 impl Sessions {
@@ -140,8 +138,6 @@ impl Sessions {
             }
             place.remove(client);
             self.dispose(&known, Some(*epoch));
-        } else if self.homes.len() >= self.common.config.sessions_max {
-            return Err(AttachRejection::Full);
         }
         let shard = self.common.shard_of(client);
         let (term, floor) = (self.loaded_term(shard), self.homes.floor(shard));

@@ -63,7 +63,6 @@ impl Sessions {
                 let reply = match why {
                     AttachRejection::NotOwner => SessionResponse::NotHere,
                     AttachRejection::Stale => SessionResponse::Stale,
-                    AttachRejection::Full => SessionResponse::Full,
                 };
                 return Box::pin(std::future::ready(reply));
             },

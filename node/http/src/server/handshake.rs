@@ -1,0 +1,113 @@
+//! TLS handshakes of HTTPS listeners.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use rustls::server::Acceptor;
+use tokio::{
+    io::AsyncBufReadExt as _,
+    net::TcpStream,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::timeout,
+};
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+use umbel_core::overload::Load;
+use umbel_mqtt::transport::tls::{HandshakeError, HandshakeLimiter};
+
+use super::{ListenerRole, ReloadableTls, SharedConnection, count_refused};
+use crate::{limits::Limits, metrics as names};
+
+/// Each listener has its own limit, so a storm of devices does not delay the API's handshakes.
+const HANDSHAKES_MAX: usize = 32;
+
+pub(super) struct TlsHandshakes {
+    tls: ReloadableTls,
+    role: ListenerRole,
+    limits: Limits,
+    limiter: HandshakeLimiter,
+    borrowed: Arc<Semaphore>,
+    /// Returns connections to the accept loop when their first request arrives.
+    ready: mpsc::Sender<SharedConnection>,
+}
+
+impl TlsHandshakes {
+    pub(super) fn new(
+        tls: ReloadableTls,
+        role: ListenerRole,
+        limits: &Limits,
+        ready: mpsc::Sender<SharedConnection>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            tls,
+            role,
+            limits: limits.clone(),
+            limiter: HandshakeLimiter::new(HANDSHAKES_MAX),
+            borrowed: Arc::new(Semaphore::new(limits.borrowed_descriptors_max)),
+            ready,
+        })
+    }
+
+    /// Runs a handshake, and counts its failure.
+    pub(super) async fn run(
+        &self,
+        stream: TcpStream,
+        address: SocketAddr,
+    ) -> Option<TlsStream<TcpStream>> {
+        let handshake = async {
+            let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
+                .await
+                .map_err(HandshakeError::Tls)?;
+            let config = self.tls.0.load().for_client(&start.client_hello());
+            self.limiter.finish(start, config, || ()).await
+        };
+        let result = timeout(self.limits.header_timeout, Box::pin(handshake)).await;
+        let result = result.unwrap_or(Err(HandshakeError::Timeout));
+        if let Err(error) = &result {
+            tracing::debug!(%error, %address, "TLS failed");
+            count_refused(self.role, names::REASON_TLS);
+        }
+        result.ok()
+    }
+
+    /// Waits for a client's handshake and first request without a connection slot. Returns the
+    /// socket if no descriptor can be borrowed. It then needs a slot, where the quotas apply.
+    pub(super) fn try_spawn(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        address: SocketAddr,
+    ) -> Result<(), TcpStream> {
+        let Some(permits) = self.borrow_descriptor() else {
+            return Err(stream);
+        };
+        let handshakes = Arc::clone(self);
+        drop(tokio::spawn(async move {
+            tokio::select! {
+                _ = Box::pin(handshakes.wait_for_request(stream, address)) => {},
+                () = handshakes.ready.closed() => {},
+            }
+            drop(permits);
+        }));
+        Ok(())
+    }
+
+    fn borrow_descriptor(&self) -> Option<[OwnedSemaphorePermit; 2]> {
+        let spare = &self.limits.spare_descriptors;
+        if spare.available_permits() <= self.limits.borrowed_descriptors_max
+            || self.limits.shedder.is_shedding(Load::Connections)
+        {
+            return None;
+        }
+        Some([
+            Arc::clone(&self.borrowed).try_acquire_owned().ok()?,
+            Arc::clone(spare).try_acquire_owned().ok()?,
+        ])
+    }
+
+    async fn wait_for_request(&self, stream: TcpStream, address: SocketAddr) -> Option<()> {
+        let mut stream = self.run(stream, address).await?;
+        let first_bytes = timeout(self.limits.header_timeout, stream.fill_buf()).await;
+        if !matches!(first_bytes, Ok(Ok([_, ..]))) {
+            return None;
+        }
+        self.ready.send((stream, address)).await.ok()
+    }
+}

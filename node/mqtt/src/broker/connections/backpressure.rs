@@ -1,0 +1,157 @@
+//! Backpressure for QoS 1 and 2 messages, when the cluster cannot store them fast enough.
+//!
+//! Sessions retry the messages of MQTT 3.1.1 clients. If many do so at once, the retries keep the
+//! shards full, and would end in disconnects. All acknowledged messages and all retries then pass
+//! one congestion window. Otherwise, a message pays for one atomic load.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+use umbel_actors::{CongestionWindow, PublishAdmission, PublishTurn, QueueOrder, WindowLimits};
+use umbel_core::{ids::ShardId, overload::Cause};
+use umbel_storage::Reachability;
+
+use crate::broker::common::Common;
+
+/// Number of retrying sessions that starts backpressure. Fewer may have exceeded their own quota.
+const RETRYING_MIN: usize = 32;
+const WINDOW: WindowLimits = WindowLimits {
+    first: 256,
+    min: 64,
+    max: 8_192,
+    quick: Duration::from_secs(1),
+    order: QueueOrder::Fifo,
+};
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// Backpressure ends after this time without a need for it.
+const HOLD: Duration = Duration::from_secs(10);
+/// Shards without an owner for this long are an outage and not overload. Their messages must not
+/// fill the window, and their publishers should try another node.
+const OUTAGE_AFTER: Duration = Duration::from_secs(8);
+/// Also the interval at which a waiting connection answers pings.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) struct Backpressure {
+    common: Arc<Common>,
+    window: CongestionWindow,
+    retrying: Arc<AtomicUsize>,
+    is_on: AtomicBool,
+    review: Mutex<Review>,
+}
+
+#[derive(Default)]
+struct Review {
+    last: Option<Instant>,
+    needed_at: Option<Instant>,
+    ownerless_since: Option<Instant>,
+}
+
+/// Counts a session as retrying until dropped.
+#[derive(Debug)]
+pub(crate) struct Retrying(Arc<AtomicUsize>);
+
+impl Drop for Retrying {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Backpressure {
+    pub(super) fn new(common: Arc<Common>) -> Arc<Self> {
+        let quick = common.config.timeout_scale.apply(WINDOW.quick);
+        Arc::new(Self {
+            common,
+            window: CongestionWindow::new(WindowLimits { quick, ..WINDOW }),
+            retrying: Arc::default(),
+            is_on: AtomicBool::new(false),
+            review: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn begin_retries(&self) -> Retrying {
+        if self.retrying.fetch_add(1, Ordering::Relaxed) + 1 >= RETRYING_MIN {
+            self.review();
+        }
+        Retrying(Arc::clone(&self.retrying))
+    }
+
+    /// Whether messages wait for their turn, so that a failure is probably due to overload.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.applies() && self.window.has_waiters()
+    }
+
+    pub(crate) fn admit(self: &Arc<Self>) -> PublishTurn {
+        if !self.applies() {
+            return PublishTurn::Now(PublishAdmission::default());
+        }
+        if let Some(permit) = self.window.try_acquire() {
+            return PublishTurn::Now(PublishAdmission::admitted(permit));
+        }
+
+        let this = Arc::clone(self);
+        PublishTurn::Later(Box::pin(async move {
+            let mut turn = pin!(this.window.wait());
+            while this.applies() {
+                if let Ok(permit) = timeout(POLL_INTERVAL, &mut turn).await {
+                    return PublishAdmission::admitted(permit);
+                }
+            }
+            PublishAdmission::default()
+        }))
+    }
+
+    fn applies(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed) && self.review()
+    }
+
+    /// Turns backpressure on or off, and returns whether it is on.
+    fn review(&self) -> bool {
+        let now = Instant::now();
+        let mut review = self.review.lock();
+        if review.last.is_some_and(|last| now - last < REVIEW_INTERVAL) {
+            return self.is_on.load(Ordering::Relaxed);
+        }
+        review.last = Some(now);
+
+        let has_waiters = self.window.has_waiters();
+        if has_waiters || self.retrying.load(Ordering::Relaxed) >= RETRYING_MIN {
+            review.needed_at = Some(now);
+        }
+        review.ownerless_since = self
+            .has_ownerless_shard()
+            .then(|| review.ownerless_since.unwrap_or(now));
+        if has_waiters && review.ownerless_since.is_none() {
+            self.common.config.shedder.record(Cause::MessageRate, 0);
+        }
+
+        let is_on = review.needed_at.is_some_and(|at| now - at < HOLD)
+            && review
+                .ownerless_since
+                .is_none_or(|since| now - since < OUTAGE_AFTER);
+        self.is_on.store(is_on, Ordering::Relaxed);
+        is_on
+    }
+
+    fn has_ownerless_shard(&self) -> bool {
+        let nodes = &self.common.nodes;
+        let peers = nodes.peers();
+        let is_down = |node| {
+            peers
+                .iter()
+                .any(|peer| peer.node == node && peer.reach != Reachability::Connected)
+        };
+        (0..self.common.ledger.shards()).any(|shard| {
+            nodes
+                .owner(ShardId(shard))
+                .is_none_or(|owner| is_down(owner.node))
+        })
+    }
+}

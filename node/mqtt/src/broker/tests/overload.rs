@@ -1,0 +1,195 @@
+//! Slow owners cause backpressure or `rejected`, and no disconnect.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+use umbel_actors::PublishTurn;
+use umbel_core::{ids::DeviceId, message::Qos, overload::Cause};
+use umbel_storage::{ProposeError, memory::MemoryLedger, nodes::Boot};
+
+use super::{
+    fixture::{Client, Fixture, ServerPacket, V3, connect_as},
+    fleet::Node,
+    homes::durable,
+    net::{TestCluster, eventually},
+};
+use crate::broker::Broker;
+
+const UPDATE: &str = r#"{"state":{"reported":{"on":true}}}"#;
+
+/// Connects MQTT 3.1.1 devices to a node with one shard.
+async fn connect_devices(devices: usize) -> (Node, Vec<Client>) {
+    let node = Node::start(MemoryLedger::new(1), Arc::default(), Boot(1)).await;
+    let mut clients = Vec::new();
+    for number in 0..devices {
+        let mut client = node.connect(connect_as(&format!("d{number}"), V3)).await;
+        client.subscribe(
+            &format!("$aws/things/d{number}/shadow/update/rejected"),
+            Qos::AtLeastOnce,
+        );
+        clients.push(client);
+    }
+    (node, clients)
+}
+
+fn update(client: &mut Client, device: usize) -> Vec<ServerPacket> {
+    client.publish(
+        &format!("$aws/things/d{device}/shadow/update"),
+        UPDATE,
+        Qos::AtLeastOnce,
+    )
+}
+
+fn is_rejection(packets: &[ServerPacket]) -> bool {
+    matches!(packets, [ServerPacket::PubAck(..), ServerPacket::Publish(message)] if message.payload.contains("503") && message.qos == 0)
+}
+
+async fn expect_acceptance(client: &mut Client) {
+    eventually("only a PUBACK arrives", || {
+        matches!(client.receive()[..], [ServerPacket::PubAck(..)])
+    })
+    .await;
+}
+
+/// Lets time pass, and polls the sessions as their connections would.
+async fn run_for(seconds: u64, clients: &mut [Client]) {
+    for _ in 0..seconds {
+        sleep(Duration::from_millis(1_010)).await;
+        for client in &mut *clients {
+            assert_eq!(client.receive(), []);
+        }
+    }
+}
+
+/// Takes all permits of the devices' window, as requests to a slow owner do.
+pub(super) fn fill_window(broker: &Broker) -> Vec<PublishTurn> {
+    let device = DeviceId::parse("d0").expect("valid");
+    let fleet = broker.common.fleet().expect("attached");
+    let turns = std::iter::repeat_with(|| {
+        fleet.admit_shadow(&device.clone().into(), &device, Duration::ZERO)
+    });
+    turns
+        .take_while(|turn| matches!(turn, PublishTurn::Now(_)))
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fleet_gets_rejections_in_lasting_overload_and_apps_keep_their_share() {
+    let (node, mut clients) = connect_devices(41).await;
+    let mut permits = fill_window(&node.broker);
+    let mut app = clients.pop().expect("connected");
+    for (device, client) in clients.iter_mut().enumerate() {
+        assert_eq!(update(client, device), []);
+    }
+    update(&mut app, 1_000);
+    expect_acceptance(&mut app).await;
+
+    run_for(7, &mut clients).await;
+    while clients[0]
+        .session
+        .as_ref()
+        .is_some_and(|session| !session.wants_input())
+    {
+        drop(permits.pop().expect("a permit is left"));
+        clients[0].receive();
+    }
+    let client = &mut clients[0];
+    expect_acceptance(client).await;
+
+    for _ in 0..8 {
+        assert!(is_rejection(&update(client, 0)), "it waited in the socket");
+    }
+    assert_eq!(update(client, 0), [], "one turn allows eight rejections");
+    let episode = node.broker.shedder().episodes()[0];
+    assert_eq!((episode.cause, episode.rejected), (Cause::ShadowRate, 8));
+
+    run_for(19, &mut clients[..1]).await;
+    sleep(Duration::from_secs(2)).await;
+    assert!(
+        is_rejection(&clients[0].receive()),
+        "no request waits forever"
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_burst_waits_and_loses_no_request() {
+    let (node, mut clients) = connect_devices(40).await;
+    let permits = fill_window(&node.broker);
+    for (device, client) in clients.iter_mut().enumerate() {
+        update(client, device);
+    }
+
+    run_for(15, &mut clients).await;
+    let session = clients[0].session.as_ref().expect("connected");
+    assert!(!session.wants_input() && session.wants_pings());
+
+    drop(permits);
+    for client in &mut clients {
+        expect_acceptance(client).await;
+    }
+}
+
+#[tokio::test]
+async fn a_subscribe_waits_for_a_slow_owner() {
+    let net = TestCluster::new(2).await;
+    let mut client = net.connect(1, durable(&net.name_at(2, "device"))).await;
+    tokio::time::pause();
+    net.hold(1, 2);
+
+    client.subscribe("a", Qos::AtLeastOnce);
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(client.receive(), []);
+
+    net.release(1, 2);
+    eventually("the filter is granted", || {
+        client.receive() == [ServerPacket::SubAck(1, vec![1])]
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn publishers_of_a_busy_shard_take_turns_and_stay_connected() {
+    let world = Fixture::new();
+    let mut clients = Vec::new();
+    for number in 0..300 {
+        clients.push(world.connect(connect_as(&format!("d{number}"), V3)).await);
+    }
+    world.ledger.refuse(Some(ProposeError::Busy));
+    for (number, client) in clients.iter_mut().enumerate() {
+        assert_eq!(client.retain(&format!("status/{number}"), "on"), []);
+    }
+
+    world.ledger.refuse(None);
+    world.ledger.hold();
+    run_for(25, &mut clients).await;
+    assert_eq!(world.ledger.held(), 256, "the window limits the retries");
+    assert_eq!(
+        world.broker.shedder().episodes()[0].cause,
+        Cause::MessageRate
+    );
+
+    // The clients that had to wait fail again, more than 20 seconds after their first attempt.
+    world.ledger.release();
+    world.ledger.refuse(Some(ProposeError::Busy));
+    run_for(2, &mut clients[256..]).await;
+    world.ledger.refuse(None);
+    sleep(Duration::from_secs(5)).await;
+    eventually("every message is acknowledged", || {
+        clients.retain_mut(|client| client.receive().is_empty());
+        clients.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_persistent_session_gets_its_rejection_without_its_owner() {
+    let (node, _) = connect_devices(0).await;
+    let mut clients = [node.connect(connect_as("d0", V3).persistent()).await];
+    let _permits = fill_window(&node.broker);
+
+    update(&mut clients[0], 0);
+    run_for(19, &mut clients).await;
+    sleep(Duration::from_secs(2)).await;
+
+    assert!(is_rejection(&clients[0].receive()));
+}

@@ -1,0 +1,284 @@
+//! The handshakes that turn an accepted socket into a connection.
+
+mod shared_port;
+
+use std::{fmt, net::SocketAddr, sync::Arc};
+
+use rustls::pki_types::CertificateDer;
+use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, time::timeout};
+use tokio_rustls::server::TlsStream;
+
+use super::{
+    accept::{AcceptLoop, AcceptedSocket, UNKNOWN_ADDRESS},
+    config::TransportConfig,
+    half_open::HalfOpenSlot,
+};
+use crate::{
+    connection::{Connection, ConnectionTask, Stream, open},
+    driver::Admission,
+    edge::ServerContext,
+    peer::{ListenerId, Peer, Transport, UpgradeRequest},
+    refusal::Refusal,
+    transport::{
+        proxy::{self, Header},
+        tls::{self, HandshakeError, TlsHandle},
+        websocket::{self, Origins, UpgradeError, WebSocketBytes},
+    },
+};
+
+const TOO_MANY: &str = "too many connections are waiting to send CONNECT";
+
+/// An accepted socket that is still in its handshakes.
+struct PendingConnection<G> {
+    listener: ListenerId,
+    transport: Transport,
+    address: SocketAddr,
+    /// See [`Peer::target`].
+    target: Option<SocketAddr>,
+    edge: Arc<ServerContext<G>>,
+    admitted: HalfOpenSlot,
+    opening: Opening<G>,
+    upgrade: Option<Arc<UpgradeRequest>>,
+}
+
+/// Counted as opening until dropped.
+struct Opening<G> {
+    edge: Arc<ServerContext<G>>,
+    transport: Transport,
+}
+
+impl<G> Opening<G> {
+    fn new(edge: Arc<ServerContext<G>>, transport: Transport) -> Self {
+        if let Some(gauge) = edge.counters.connections(transport, false) {
+            gauge.increment(1.0);
+        }
+        Self { edge, transport }
+    }
+}
+
+impl<G> Drop for Opening<G> {
+    fn drop(&mut self) {
+        if let Some(gauge) = self.edge.counters.connections(self.transport, false) {
+            gauge.decrement(1.0);
+        }
+    }
+}
+
+impl<G: Admission> AcceptLoop<G> {
+    /// Starts the handshakes of a socket in a new task.
+    pub(super) fn admit(&self, socket: AcceptedSocket) {
+        let AcceptedSocket {
+            stream,
+            address,
+            permit,
+        } = socket;
+        let edge = &self.edge;
+        // Behind a load balancer, the source address is unknown until the PROXY header is read.
+        let source = (!self.config.proxy_protocol).then(|| address.ip());
+        let Some(admitted) = edge.half_open.admit(source) else {
+            edge.record_refusal(Refusal::HalfOpenLimit, address.ip(), &TOO_MANY);
+            return;
+        };
+        // Acknowledgments are small and latency sensitive. A dead socket fails on the next read.
+        let _is_set = stream.set_nodelay(true);
+        let transport = self.config.wire.transport();
+        let arrival = PendingConnection {
+            listener: self.config.id.clone(),
+            transport,
+            address,
+            target: stream
+                .local_addr()
+                .ok()
+                .map(|at| SocketAddr::new(at.ip().to_canonical(), at.port())),
+            edge: Arc::clone(edge),
+            admitted,
+            opening: Opening::new(Arc::clone(edge), transport),
+            upgrade: None,
+        };
+        self.start(stream, arrival, permit);
+    }
+
+    fn start(
+        &self,
+        stream: TcpStream,
+        arrival: PendingConnection<G>,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let is_proxied = self.config.proxy_protocol;
+        let record = self.config.tls_record_bytes_max;
+        match self.config.wire.clone() {
+            TransportConfig::Tcp => self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                arrival.open(stream, None).await
+            }),
+            TransportConfig::Tls(handle) => self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
+                let certificates = certificates_of(&stream);
+                arrival.open(stream, certificates).await
+            }),
+            TransportConfig::Shared(handle, origins, https) => {
+                let tasks = self.tasks.clone();
+                self.tasks.spawn(Box::pin(async move {
+                    let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                    let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
+                    Box::pin(arrival.dispatch(stream, (origins, https), (&tasks, permit))).await
+                }));
+            },
+            TransportConfig::Ws(origins) => self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
+                arrival.open(stream, None).await
+            }),
+            TransportConfig::Wss(handle, origins) => self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
+                let certificates = certificates_of(&stream);
+                let (stream, arrival) = arrival.accept_websocket(stream, &origins).await?;
+                arrival.open(stream, certificates).await
+            }),
+        }
+    }
+
+    /// Spawns the connection's task, which holds the permit of the connection limit.
+    fn spawn<S: Stream>(
+        &self,
+        permit: OwnedSemaphorePermit,
+        opening: impl Future<Output = Option<Connection<S, G>>> + Send + 'static,
+    ) {
+        self.tasks
+            .spawn(ConnectionTask::new(Box::pin(opening), permit));
+    }
+}
+
+type Step<S, G> = Option<(S, PendingConnection<G>)>;
+
+impl<G: Admission> PendingConnection<G> {
+    /// Reads the client's address from the PROXY header.
+    async fn read_proxy_header(
+        mut self,
+        mut stream: TcpStream,
+        is_proxied: bool,
+    ) -> Step<TcpStream, G> {
+        if !is_proxied {
+            return Some((stream, self));
+        }
+        let limit = self.edge.limits.handshake_timeout;
+        let header = self
+            .unless_evicted(Box::pin(timeout(limit, proxy::read_header(&mut stream))))
+            .await?;
+        match header {
+            Ok(Ok(Header::Proxied { source, target })) => {
+                self.address = source;
+                self.target = Some(target);
+                if self.admitted.move_to(source.ip()).is_none() {
+                    return self.refused(Refusal::HalfOpenLimit, &TOO_MANY);
+                }
+            },
+            // Do not use the load balancer's address, which may have more permissions.
+            Ok(Ok(Header::Unknown)) => self.address = SocketAddr::new(UNKNOWN_ADDRESS, 0),
+            Ok(Ok(Header::Local)) => {},
+            Ok(Err(error)) => return self.refused(Refusal::ProxyHeader, &error),
+            Err(elapsed) => return self.refused(Refusal::Timeout, &elapsed),
+        }
+        Some((stream, self))
+    }
+
+    async fn accept_tls<S: Stream>(
+        mut self,
+        stream: S,
+        offer: (&TlsHandle, Option<usize>),
+    ) -> Step<TlsStream<S>, G> {
+        let edge = Arc::clone(&self.edge);
+        let idle = self.admitted.timer.clone();
+        let handshake = Box::pin(tls::accept(
+            stream,
+            offer,
+            &edge.handshakes,
+            &idle,
+            &edge.limits,
+        ));
+        match self.unless_evicted(handshake).await? {
+            Ok(stream) => {
+                idle.restart();
+                Some((stream, self))
+            },
+            Err(error @ HandshakeError::Timeout) => self.refused(Refusal::Timeout, &error),
+            Err(error @ HandshakeError::Abandoned) => self.refused(Refusal::Abandoned, &error),
+            Err(error) => self.refused(Refusal::TlsHandshake, &error),
+        }
+    }
+
+    async fn accept_websocket<S: Stream>(
+        mut self,
+        stream: S,
+        origins: &Origins,
+    ) -> Step<WebSocketBytes<S>, G> {
+        let edge = Arc::clone(&self.edge);
+        let (listener, mut upgrade) = (self.listener.clone(), None);
+        let check = |request| {
+            edge.admission
+                .check_upgrade(&listener, upgrade.insert(Arc::new(request)))
+        };
+        let handshake = Box::pin(websocket::accept(stream, origins, &edge.limits, check));
+        match self.unless_evicted(handshake).await? {
+            Ok((stream, client)) => {
+                self.upgrade = upgrade;
+                // Clients behind a local reverse proxy must not count as local.
+                if let Some(client) = client.filter(|_| self.address.ip().is_loopback()) {
+                    self.address = SocketAddr::new(client, 0);
+                }
+                Some((stream, self))
+            },
+            Err(error @ UpgradeError::Timeout) => self.refused(Refusal::Timeout, &error),
+            Err(error) => self.refused(Refusal::WebSocketHandshake, &error),
+        }
+    }
+
+    async fn open<S: Stream>(
+        self,
+        stream: S,
+        certificates: Option<Arc<[CertificateDer<'static>]>>,
+    ) -> Option<Connection<S, G>> {
+        let Self {
+            listener,
+            transport,
+            address,
+            target,
+            edge,
+            admitted,
+            opening,
+            upgrade,
+        } = self;
+        let peer = Peer {
+            address,
+            target,
+            listener,
+            transport,
+            certificates,
+            upgrade,
+        };
+        let connection = open(stream, peer, edge, admitted).await;
+        drop(opening);
+        connection
+    }
+
+    /// Runs a handshake step, unless the half-open connection is evicted first.
+    async fn unless_evicted<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = step => return Some(done),
+            _ = &mut self.admitted.evicted => {},
+        }
+        self.refused(Refusal::HalfOpenEvicted, &"within a handshake")
+    }
+
+    fn refused<T>(&self, refusal: Refusal, detail: &dyn fmt::Display) -> Option<T> {
+        self.edge.record_refusal(refusal, self.address.ip(), detail);
+        None
+    }
+}
+
+fn certificates_of<S>(stream: &TlsStream<S>) -> Option<Arc<[CertificateDer<'static>]>> {
+    stream.get_ref().1.peer_certificates().map(Arc::from)
+}
