@@ -57,7 +57,7 @@ impl TlsHandshakes {
                 .await
                 .map_err(HandshakeError::Tls)?;
             let config = self.tls.0.load().for_client(&start.client_hello());
-            self.limiter.finish(start, config, || ()).await
+            self.limiter.finish(start, config, || (), || false).await
         };
         let result = timeout(self.limits.header_timeout, Box::pin(handshake)).await;
         let result = result.unwrap_or(Err(HandshakeError::Timeout));

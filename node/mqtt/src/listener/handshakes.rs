@@ -196,6 +196,7 @@ impl<G: Admission> PendingConnection<G> {
             offer,
             &edge.handshakes,
             &idle,
+            || edge.admission.has_backlog(),
             &edge.limits,
         ));
         match self.unless_evicted(handshake).await? {
@@ -204,6 +205,7 @@ impl<G: Admission> PendingConnection<G> {
                 Some((stream, self))
             },
             Err(error @ HandshakeError::Timeout) => self.refused(Refusal::Timeout, &error),
+            Err(error @ HandshakeError::Overloaded) => self.refused(Refusal::QueueTimeout, &error),
             Err(error @ HandshakeError::Abandoned) => self.refused(Refusal::Abandoned, &error),
             Err(error) => self.refused(Refusal::TlsHandshake, &error),
         }

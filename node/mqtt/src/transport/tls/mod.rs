@@ -168,6 +168,8 @@ pub enum HandshakeError {
     Timeout,
     #[error("the client left during the tls handshake")]
     Abandoned,
+    #[error("too many tls handshakes are waiting")]
+    Overloaded,
 }
 
 /// Runs one handshake. Record payloads are limited to `record_bytes_max`, or to the client's limit
@@ -177,6 +179,7 @@ pub(crate) async fn accept<S: Stream>(
     (handle, record_bytes_max): (&TlsHandle, Option<usize>),
     limiter: &HandshakeLimiter,
     idle: &IdleTimer,
+    has_backlog: impl Fn() -> bool,
     limits: &Limits,
 ) -> Result<TlsStream<S>, HandshakeError> {
     let handshake = async {
@@ -193,7 +196,9 @@ pub(crate) async fn accept<S: Stream>(
                 Some(payload.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);
         }
         idle.begin_tls();
-        limiter.finish(start, config, || idle.pause()).await
+        limiter
+            .finish(start, config, || idle.pause(), has_backlog)
+            .await
     };
     timeout(limits.handshake_timeout, handshake)
         .await
