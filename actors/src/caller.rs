@@ -1,4 +1,4 @@
-//! Tells queues whether the caller of the current task still waits for its result.
+//! The cancellation token and the deadline of the current request.
 //!
 //! Dropping a future cannot cancel a request, because the request may be committing. Instead, each
 //! queue checks these values before any effect. They are task-local, because the layers between a

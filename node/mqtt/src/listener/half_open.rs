@@ -18,7 +18,7 @@ use tokio::{sync::oneshot, time::Instant};
 use crate::limits::Limits;
 
 /// Idle time of a protected handshake. Small devices need this long for their signature.
-const PROTECTED_PATIENCE: Duration = Duration::from_secs(30);
+const PROTECTED_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The table of half-open connections of a node.
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct HalfOpen(Arc<Mutex<Table>>);
 struct Table {
     max: usize,
     per_address_max: usize,
-    patience: Duration,
+    idle_timeout: Duration,
     next_id: u64,
     entries: HashMap<u64, Entry>,
     all: Group,
@@ -49,7 +49,7 @@ struct Entry {
     /// `None` for a load balancer before its PROXY header.
     address: Option<IpAddr>,
     idle_since: Instant,
-    patience: Duration,
+    idle_timeout: Duration,
     is_protected: bool,
     is_paused: bool,
     /// Dropped to evict the connection.
@@ -82,7 +82,7 @@ impl HalfOpen {
         Self(Arc::new(Mutex::new(Table {
             max: limits.half_open_max,
             per_address_max: limits.half_open_per_address_max,
-            patience: limits.half_open_patience,
+            idle_timeout: limits.half_open_patience,
             next_id: 0,
             entries: HashMap::new(),
             all: Group::default(),
@@ -99,7 +99,7 @@ impl HalfOpen {
         let entry = Entry {
             address,
             idle_since: Instant::now(),
-            patience: table.patience,
+            idle_timeout: table.idle_timeout,
             is_protected: false,
             is_paused: false,
             _keep: keep,
@@ -174,10 +174,10 @@ impl IdleTimer {
                 .and_then(|address| table.by_address.get(&address));
             entry.is_protected = table.all.protected < table.max / 2
                 && of_address.map_or(0, |group| group.protected) < table.per_address_max / 2;
-            entry.patience = if entry.is_protected {
-                PROTECTED_PATIENCE
+            entry.idle_timeout = if entry.is_protected {
+                PROTECTED_IDLE_TIMEOUT
             } else {
-                table.patience * 2
+                table.idle_timeout * 2
             };
             entry.idle_since = Instant::now();
         });
@@ -253,14 +253,16 @@ impl Group {
         self.len += 1;
         self.protected += usize::from(entry.is_protected);
         if !entry.is_paused {
-            self.idle.insert((entry.idle_since + entry.patience, id));
+            self.idle
+                .insert((entry.idle_since + entry.idle_timeout, id));
         }
     }
 
     fn remove(&mut self, id: u64, entry: &Entry) {
         self.len -= 1;
         self.protected -= usize::from(entry.is_protected);
-        self.idle.remove(&(entry.idle_since + entry.patience, id));
+        self.idle
+            .remove(&(entry.idle_since + entry.idle_timeout, id));
     }
 
     fn evictable(&self) -> Option<u64> {
@@ -275,13 +277,13 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(2);
+    const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
     fn table(max: usize, per_address: usize) -> HalfOpen {
         HalfOpen::new(&Limits {
             half_open_max: max,
             half_open_per_address_max: per_address,
-            half_open_patience: PATIENCE,
+            half_open_patience: IDLE_TIMEOUT,
             ..Limits::default()
         })
     }
@@ -298,17 +300,17 @@ mod tests {
     async fn the_oldest_connection_is_evicted_only_after_its_idle_time() {
         let table = table(2, 2);
         let mut first = admit(&table, 1).expect("room");
-        advance(PATIENCE / 2).await;
+        advance(IDLE_TIMEOUT / 2).await;
         let mut second = admit(&table, 2).expect("room");
         assert!(admit(&table, 3).is_none());
 
-        advance(PATIENCE / 2).await;
+        advance(IDLE_TIMEOUT / 2).await;
         let _third = admit(&table, 3).expect("the oldest is evicted");
         assert!(is_evicted(&mut first) && !is_evicted(&mut second));
 
         drop(first);
         second.timer.restart();
-        advance(PATIENCE / 2).await;
+        advance(IDLE_TIMEOUT / 2).await;
         assert!(admit(&table, 4).is_none());
         assert_eq!(table.len(), 2);
     }
@@ -317,15 +319,15 @@ mod tests {
     async fn waiting_for_the_node_is_not_idle_time() {
         let table = table(1, 1);
         let slot = admit(&table, 1).expect("room");
-        advance(PATIENCE / 2).await;
+        advance(IDLE_TIMEOUT / 2).await;
 
         let pause = slot.timer.pause();
-        advance(PATIENCE * 10).await;
+        advance(IDLE_TIMEOUT * 10).await;
         assert!(!table.evict_idle());
         drop(pause);
         assert!(!table.evict_idle());
 
-        advance(PATIENCE / 2).await;
+        advance(IDLE_TIMEOUT / 2).await;
         assert!(table.evict_idle(), "the earlier idle time still counts");
     }
 
@@ -336,7 +338,7 @@ mod tests {
             for slot in &slots[..3] {
                 slot.timer.begin_tls();
             }
-            advance(PATIENCE * 5).await;
+            advance(IDLE_TIMEOUT * 5).await;
 
             let _first = admit(&table, 1).expect("a silent socket is evicted");
             assert_eq!(

@@ -83,7 +83,7 @@ impl Connections {
         let executed = self.send_shadow_request(device, request, is_patient, asked);
         start(Box::pin(async move {
             let outcome = executed.await;
-            // The request's subscribers can be stalled, which says nothing about its owner.
+            // Release the permit first, so that a stalled subscriber does not shrink the window.
             drop(admission);
             routed.outcome().await.and(outcome)
         }))
