@@ -9,8 +9,11 @@ from pathlib import Path
 from common import TIMEOUT_SECONDS, link, page, prose, sentence, table
 
 INTRODUCTION = """\
-This page lists every command of `umbel`. `umbel COMMAND --help` prints the same text.
+This page links to every command of `umbel`. `umbel COMMAND --help` prints the same text.
 A subcommand also accepts the global options of its parent, such as `--server` for `umbel ctl`."""
+INDEX_PAGE = "cli.md"
+# The group of the commands beside `umbel ctl`, which have no heading in the help.
+SETUP_GROUP = "Server and setup"
 
 
 @dataclass
@@ -22,8 +25,18 @@ class Command:
     usage: str
     options: dict[str, str] = field(default_factory=dict)
     subcommands: dict[str, "Command"] = field(default_factory=dict)
+    # The heading under which the help lists each subcommand, if it has headings.
+    groups: dict[str, str] = field(default_factory=dict)
     spellings: dict[str, str] = field(default_factory=dict)
     other_sections: list[str] = field(default_factory=list)
+
+
+def _groups(listing: str) -> dict[str, str]:
+    return {
+        name: heading.capitalize()
+        for heading, entries in re.findall(r"^ ([A-Z][A-Z ]*)((?:\n  .*)+)", listing, re.MULTILINE)
+        for name in re.findall(r"^  (\S+)", entries, re.MULTILINE)
+    }
 
 
 def read(binary: Path, words: tuple[str, ...] = ("umbel",)) -> Command:
@@ -44,6 +57,7 @@ def read(binary: Path, words: tuple[str, ...] = ("umbel",)) -> Command:
             command.spellings = dict(re.findall(r"^  (\S+) +See `(.*)`$", body, re.MULTILINE))
             current = [name for name in names if name not in command.spellings]
             command.subcommands |= {name: read(binary, (*words, name)) for name in current}
+            command.groups |= _groups(body)
         else:
             command.other_sections.append(section.strip())
     return command
@@ -62,22 +76,49 @@ def _describe(text: str) -> str:
     return " ".join(filter(None, sentences))
 
 
-def _blocks(command: Command, inherited: dict[str, str]) -> Iterator[str]:
-    yield f"{'##' if command.name.count(' ') < 2 else '###'} {command.name}"
+def _file_name(group: str) -> str:
+    return f"cli-{group.lower().replace(' ', '-')}.md"
+
+
+def _section(command: Command, inherited: dict[str, str], heading: str) -> Iterator[str]:
+    """Yield the description of one command, with links to its subcommands."""
+    yield f"{heading} {command.name}"
     yield from map(sentence, command.about.split("\n\n"))
     yield f"```text\n{command.usage}\n```"
+
     own = {name: text for name, text in command.options.items() if inherited.get(name) != text}
     yield table(["Argument", "Description"], ([f"`{name}`", _describe(text)] for name, text in own.items()))
-    children = command.subcommands.values()
-    yield table(["Command", "Description"], ([link(one.name), prose(one.about.split("\n\n")[0])] for one in children))
+
+    rows = []
+    for name, child in command.subcommands.items():
+        target = _file_name(command.groups[name]) if name in command.groups else ""
+        rows.append([link(child.name, target), prose(child.about.split("\n\n")[0])])
+    yield table(["Command", "Description"], rows)
     yield table(["Other spelling", "See"], ([f"`{old}`", f"`{new}`"] for old, new in command.spellings.items()))
     yield from (f"```text\n{section}\n```" for section in command.other_sections)
-    # A noun can repeat the options of its default verb. Only those that every verb has are inherited.
-    shared = {name: text for name, text in command.options.items() if all(name in one.options for one in children)}
-    for child in children:
-        yield from _blocks(child, inherited | shared)
 
 
-def render(binary: Path) -> str:
-    """Return the page."""
-    return page("Command-line reference", "`umbel --help`", [INTRODUCTION, *_blocks(read(binary), {})])
+def render(binary: Path) -> dict[str, str]:
+    """Return the index and one page for each command group, by file name."""
+    root = read(binary)
+    root.groups = {name: SETUP_GROUP for name in root.subcommands if name != "ctl"}
+    index = [INTRODUCTION]
+    groups: dict[str, list[str]] = {}
+
+    def add(command: Command, inherited: dict[str, str], blocks: list[str], heading: str) -> None:
+        blocks.extend(_section(command, inherited, heading))
+
+        # A noun can repeat the options of its default verb. Only those that every verb has are inherited.
+        children = command.subcommands.values()
+        shared = {name: text for name, text in command.options.items() if all(name in one.options for one in children)}
+        for name, child in command.subcommands.items():
+            if group := command.groups.get(name):
+                introduction = f"For the global options and the other commands, see {link(command.name, INDEX_PAGE)}."
+                add(child, inherited | shared, groups.setdefault(group, [introduction]), "##")
+            else:
+                add(child, inherited | shared, blocks, "###")
+
+    add(root, {}, index, "##")
+    source = "`umbel --help`"
+    pages = {_file_name(group): page(f"CLI: {group}", source, blocks) for group, blocks in groups.items()}
+    return {INDEX_PAGE: page("Command-line reference", source, index), **pages}

@@ -24,7 +24,7 @@ def generate(binary: Path) -> dict[str, str]:
         "http-api.md": api.render_operations(),
         "http-schemas.md": api.render_schemas(),
         "resources.md": api.render_resources(),
-        "cli.md": cli.render(binary),
+        **cli.render(binary),
         "metrics.md": metrics.render(sources, exported),
         "topics.md": topics.render(sources),
     }
