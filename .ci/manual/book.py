@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """An mdBook preprocessor that adds the files outside docs/ that the manual links to.
 
-The README becomes the first page. Other files, such as example configurations, become an appendix.
+The README and the table of contents come first. Other files, such as example configurations, become an appendix.
 With `--check DIRECTORY`, checks the links of the built site instead.
 """
 
@@ -19,11 +19,14 @@ from common import ROOT
 
 DOCS = ROOT / "docs"
 README = ROOT / "README.md"
+SUMMARY = DOCS / "SUMMARY.md"
 Json = dict[str, Any]
 
 
 def _page(file: Path) -> Path:
     """Return where a file of the repository is in the book."""
+    if file == SUMMARY:  # mdBook renders it only as the sidebar, which has no anchors.
+        return DOCS / "contents.md"
     if file.is_relative_to(DOCS):
         return file
     name = "-".join(file.relative_to(ROOT).parts).removesuffix(".md").lstrip(".")
@@ -50,7 +53,8 @@ def _chapters(items: list[Any]) -> Iterator[Json]:
 
 def preprocess(book: Json) -> None:
     """Add the linked files to the book, and point the links at them."""
-    outside = [README]
+    outside = [README, SUMMARY]
+    titles = {README: "Introduction", SUMMARY: "Contents"}
 
     def relink(text: str, file: Path) -> str:
         def replace(found: re.Match[str]) -> str:
@@ -67,14 +71,14 @@ def preprocess(book: Json) -> None:
     for file in outside:  # Grows while the loop finds further links.
         text = _markdown(file)
         chapter = {
-            "name": "Introduction" if file == README else str(file.relative_to(ROOT)),
+            "name": titles.get(file, str(file.relative_to(ROOT))),
             "content": relink(text, file) if file.suffix == ".md" else text,
             "path": str(_page(file).relative_to(DOCS)),
             "sub_items": [],
             "parent_names": [],
         }
         added.append({"Chapter": chapter})
-    book["items"] = [added[0], *book["items"], {"PartTitle": "Files from the repository"}, *added[1:]]
+    book["items"] = [*added[:2], *book["items"], {"PartTitle": "Files from the repository"}, *added[2:]]
 
 
 def check(site: Path) -> Iterator[str]:
