@@ -10,7 +10,7 @@ from common import ROOT, ManualError, page, table
 
 INTRODUCTION = """\
 This page lists the MQTT topics that have a meaning in Umbel. Clients can use any other topic that their
-[policy](../access.md#policies) allows. [Profiles](../profiles.md) add topics for third-party devices.
+[policy](../policies.md) allows. [Profiles](../profiles.md) add topics for third-party devices.
 
 Levels in capitals are placeholders. `ID` is the device ID, which is also its MQTT client ID.
 The column "Default policy" shows what the built-in policy lets a device do on its own topics."""
