@@ -13,5 +13,6 @@ mod operation;
 mod permissions;
 mod profiles;
 mod protocol;
+mod released;
 mod rules;
 mod sinks;
