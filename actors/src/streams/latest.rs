@@ -147,7 +147,7 @@ impl LatestTable {
             .arrivals
             .get(device)
             .unwrap_or(&entry.values)
-            .get(metric)?;
+            .resolve(metric)?;
         (Some(last.at) > entry.restored_until).then_some(last)
     }
 

@@ -51,7 +51,7 @@ impl LocalFleet {
         for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
             let table = shard.latest.read();
             for (device, values) in table.iter() {
-                if let Some(latest) = values.get(metric) {
+                if let Some(latest) = values.resolve(metric) {
                     visit(device, latest);
                 }
             }
@@ -171,6 +171,6 @@ impl Shard {
 
     /// The latest value of a metric, for queries.
     pub(crate) fn metric(&self, device: &DeviceId, metric: &str) -> Option<f64> {
-        Some(self.latest.read().get(device)?.get(metric)?.value)
+        Some(self.latest.read().get(device)?.resolve(metric)?.value)
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Readings,
-    report::{NAME_TERMINATOR, names, position},
+    report::{NAME_TERMINATOR, names, position, unwrapped_name},
 };
 use crate::time::Timestamp;
 
@@ -108,6 +108,16 @@ impl LatestValues {
 
     pub fn get(&self, metric: &str) -> Option<Latest> {
         self.at(position(&self.layout, metric)?)
+    }
+
+    /// Looks up a name that a user gave. Its [unwrapped name](unwrapped_name) counts too, if that
+    /// has a newer value.
+    pub fn resolve(&self, metric: &str) -> Option<Latest> {
+        let exact = self.get(metric);
+        let unwrapped = unwrapped_name(metric).and_then(|name| self.get(&name));
+        unwrapped
+            .filter(|unwrapped| exact.is_none_or(|exact| exact.at < unwrapped.at))
+            .or(exact)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, Latest)> {

@@ -35,7 +35,7 @@ pub use ports::{HistoryPort, NotStored, OnStored, RowIds, SinkPort, SpoolFuture,
 pub use repair::repair_payload;
 pub use report::{
     EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, READINGS_MAX, ReadingError, Readings, Report,
-    is_metric_name,
+    is_metric_name, unwrapped_name,
 };
 pub use status::{Failure, Status};
 

@@ -2,7 +2,7 @@
 //!
 //! These types are sent between nodes, so new fields must be added at the end.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -153,6 +153,16 @@ impl Readings {
 pub fn is_metric_name(name: &str) -> bool {
     (1..=METRIC_BYTES_MAX).contains(&name.len())
         && !name.bytes().any(|byte| byte.is_ascii_control())
+}
+
+/// Returns the current name for a metric name of release 0.2, which did not unwrap `{ts, values}`:
+/// `celsius` for `values.celsius`. A stream's name prefix stays in front.
+pub fn unwrapped_name(name: &str) -> Option<Cow<'_, str>> {
+    if let Some(rest) = name.strip_prefix("values.") {
+        return Some(rest.into());
+    }
+    let (prefix, rest) = name.split_once(".values.")?;
+    Some(format!("{prefix}.{rest}").into())
 }
 
 /// The names of a [layout](Readings::layout).

@@ -116,9 +116,17 @@ pub(crate) fn points(
     let Some(device) = device_id(report, topic, ids) else {
         return Vec::new();
     };
-    let point = |(metric, value): (&str, f64)| {
+    let datapoint = |metric: &str| {
         let of_stream = ids.datapoints.get(&format!("{}/{metric}", report.stream));
-        let known = of_stream.or_else(|| ids.datapoints.get(metric)).copied();
+        of_stream.or_else(|| ids.datapoints.get(metric)).copied()
+    };
+    // Release 0.2 gave this name to the metrics of `{ts, values}`.
+    let by_wrapped_name = |metric: &str| {
+        let name = format!("values.{metric}");
+        datapoint(&name).filter(|_| report.readings.get(&name).is_none())
+    };
+    let point = |(metric, value): (&str, f64)| {
+        let known = datapoint(metric).or_else(|| by_wrapped_name(metric));
         Some((device, known.or_else(|| metric.parse().ok())?, value))
     };
     report.readings.iter().filter_map(point).collect()

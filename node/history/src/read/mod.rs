@@ -6,6 +6,10 @@ mod samples;
 mod scan;
 mod series;
 
+use std::{borrow::Cow, collections::BTreeMap};
+
+use umbel_core::streams::unwrapped_name;
+
 use crate::{
     query::{Query, QueryResult},
     store::Shared,
@@ -41,6 +45,14 @@ pub(crate) fn execute_query(shared: &Shared, query: &Query) -> QueryResult {
             step,
         } => events::outages(shared, devices, *range, *step),
     }
+}
+
+/// Maps the [unwrapped names](unwrapped_name) of a query's metrics to the names in the query.
+fn aliases(metrics: &[String]) -> BTreeMap<Cow<'_, str>, &str> {
+    metrics
+        .iter()
+        .filter_map(|name| Some((unwrapped_name(name)?, name.as_str())))
+        .collect()
 }
 
 /// Returns whether the query selects `metric`. An empty list selects all metrics.

@@ -1,11 +1,11 @@
 //! Paginated queries for raw samples.
 
-use std::{cell::Cell, sync::Arc};
+use std::{cell::Cell, collections::BTreeSet, sync::Arc};
 
 use umbel_core::time::Timestamp;
 
 use super::{
-    is_wanted,
+    aliases, is_wanted,
     scan::{QueryContext, RecordBlock, Scan},
 };
 use crate::{
@@ -66,13 +66,48 @@ pub(super) fn page(
     trouble.finish(answer)
 }
 
-/// Visits the columns of the selected metrics.
+/// Visits the columns of the selected metrics. An alias counts in reports that lack the exact name.
 pub(super) fn visit_columns(
     found: RecordBlock<'_>,
     metrics: &[String],
-    visit: impl FnMut(Column<'_>),
+    mut visit: impl FnMut(Column<'_>),
 ) -> Option<()> {
     let wants = |metric: &str| is_wanted(metrics, metric);
+    let aliases = aliases(metrics);
+    if aliases.is_empty() {
+        return read_columns(found, wants, visit);
+    }
+
+    // The columns of the same reports have the same times.
+    let key = |column: Column<'_>| {
+        (
+            column.metric.to_owned(),
+            column.at.to_vec(),
+            column.received.to_vec(),
+        )
+    };
+    let mut exact = BTreeSet::new();
+    read_columns(found, wants, |column| {
+        exact.insert(key(column));
+        visit(column);
+    })?;
+
+    let is_alias = |metric: &str| aliases.contains_key(metric);
+    read_columns(found, is_alias, |column| {
+        if let Some(metric) = aliases.get(column.metric) {
+            let renamed = Column { metric, ..column };
+            if !exact.contains(&key(renamed)) {
+                visit(renamed);
+            }
+        }
+    })
+}
+
+fn read_columns(
+    found: RecordBlock<'_>,
+    wants: impl Fn(&str) -> bool,
+    visit: impl FnMut(Column<'_>),
+) -> Option<()> {
     match found {
         RecordBlock::Buffer(buffer) => {
             chunk::read_records(&buffer.records, &buffer.layouts, wants, visit);

@@ -10,12 +10,15 @@ use std::{
 use umbel_core::time::Timestamp;
 
 use super::{
-    is_wanted,
+    aliases, is_wanted,
     samples::visit_columns,
     scan::{OpenPartition, QueryContext, Scan},
 };
 use crate::{
-    codec::hourly,
+    codec::{
+        hourly::{self, Hour},
+        row::Dictionary,
+    },
     files::Folder,
     key::{DAY, HOUR, Key},
     query::{Bucket, LimitExceeded, Position, QueryResult, Target, TimeRange},
@@ -99,7 +102,6 @@ struct HourlyReader<'a> {
 impl HourlyReader<'_> {
     fn add(&self, target: &Target, metrics: &[String], device: u32, totals: &mut Totals) {
         let (key, (from, to)) = (Key::for_device(&target.device), totals.range);
-        let wants = |metric: &str| is_wanted(metrics, metric);
         for file in &self.files {
             for day in file.first_day.max(from / DAY)..file.end_day.min(to.div_ceil(DAY)) {
                 let ids = key.hourly_ids(day - file.first_day);
@@ -107,10 +109,10 @@ impl HourlyReader<'_> {
                     if row.device != target.device || self.read_raw.contains(&row.source) {
                         return Some(());
                     }
-                    hourly::read(
+                    visit_hours(
                         row.body,
                         &file.partition.dictionary,
-                        wants,
+                        metrics,
                         |metric, hours| {
                             let own = hours.iter();
                             let own =
@@ -124,6 +126,35 @@ impl HourlyReader<'_> {
             }
         }
     }
+}
+
+/// Visits the hours of the selected metrics. An alias counts in hours that lack the exact name.
+fn visit_hours(
+    row: &[u8],
+    dictionary: &Dictionary,
+    metrics: &[String],
+    mut visit: impl FnMut(&str, &[Hour]),
+) -> Option<()> {
+    let wants = |metric: &str| is_wanted(metrics, metric);
+    let aliases = aliases(metrics);
+    if aliases.is_empty() {
+        return hourly::read(row, dictionary, wants, visit);
+    }
+
+    let mut exact = BTreeSet::new();
+    hourly::read(row, dictionary, wants, |metric, hours| {
+        exact.extend(hours.iter().map(|hour| (metric.to_owned(), hour.number)));
+        visit(metric, hours);
+    })?;
+
+    let is_alias = |metric: &str| aliases.contains_key(metric);
+    hourly::read(row, dictionary, is_alias, |alias, hours| {
+        if let Some(&metric) = aliases.get(alias) {
+            let mut hours = hours.to_vec();
+            hours.retain(|hour| !exact.contains(&(metric.to_owned(), hour.number)));
+            visit(metric, &hours);
+        }
+    })
 }
 
 struct Totals {

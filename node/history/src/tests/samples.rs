@@ -249,3 +249,30 @@ fn high_metric_cardinality_does_not_affect_other_devices() {
     bed.set_time(START + 20 * DAY);
     assert_eq!(bed.hours("a"), [(START + HOUR, 1.0, 1.0, 1.0, 1)]);
 }
+
+#[test]
+fn a_name_of_0_2_selects_unwrapped_samples_unless_a_report_has_that_name() {
+    let fixture = Fixture::new();
+    fixture.set_time(START + 3 * HOUR);
+    fixture.send("d", START, &[("values.t", 1.0)]);
+    fixture.send("d", START + HOUR, &[("t", 2.0)]);
+    fixture.send("d", START + 2 * HOUR, &[("t", 100.0), ("values.t", 4.0)]);
+
+    // The samples are in memory at first, and only in hourly rows at the end.
+    for days in [1, 30, 31] {
+        let result = fixture.query(&Query::Series {
+            devices: vec![target("d")],
+            metrics: vec!["t".to_owned(), "values.t".to_owned()],
+            range: range(START, START + DAY),
+            step: DAY,
+            by_device: false,
+        });
+        let sums: Vec<_> = result
+            .buckets
+            .iter()
+            .map(|bucket| (&*bucket.metric, bucket.summary.sum))
+            .collect();
+        assert_eq!(sums, [("t", 102.0), ("values.t", 7.0)]);
+        fixture.set_time(START + days * DAY);
+    }
+}
