@@ -252,15 +252,19 @@ fn a_bulk_action_asks_on_a_terminal() {
         );
     }
     assert_eq!(state(), before);
-    assert!(
-        !on_terminal(
-            &node,
-            "umbel ctl command send -q type:door open --yes",
-            "n",
-            0
-        )
-        .contains("[y/N]")
-    );
+    let send = "umbel ctl command send -q type:door open";
+    for line in [
+        format!("{send} --yes"),
+        format!("{send} -o json"),
+        format!("{send} > captured"),
+        format!("UMBEL_YES=1 {send}"),
+    ] {
+        assert!(
+            !on_terminal(&node, &line, "n", 0).contains("[y/N]"),
+            "{line}"
+        );
+    }
+    on_terminal(&node, &format!("UMBEL_YES=0 {send}"), "n", 1);
     assert!(on_terminal(&node, "umbel ctl device delete a b", "y", 0).contains("deleted 2"));
 }
 

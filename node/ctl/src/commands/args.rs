@@ -61,8 +61,13 @@ pub struct CtlArgs {
         hide_possible_values = true
     )]
     pub no_color: Option<OsString>,
-    /// Do not ask before a bulk action. Without a terminal, commands never ask.
-    #[arg(short, long, global = true, help_heading = GLOBAL_OPTIONS, display_order = 100)]
+    /// Do not ask before a bulk action. Commands ask only on a terminal, and never if their output is captured, JSON or YAML.
+    #[arg(
+        short, long, global = true, help_heading = GLOBAL_OPTIONS, display_order = 100,
+        env = "UMBEL_YES",
+        hide_env_values = true,
+        value_parser = clap::builder::FalseyValueParser::new()
+    )]
     pub yes: bool,
     /// Subcommand to run.
     #[command(subcommand)]

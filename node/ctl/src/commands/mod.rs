@@ -86,7 +86,11 @@ pub fn run(args: CtlArgs) -> Exit<'static> {
     Box::pin(async move {
         let style = Style {
             output: args.asker.output,
-            confirms: !args.yes && stdin().is_terminal() && stderr().is_terminal(),
+            confirms: !args.yes
+                && args.asker.output == Output::Table
+                && stdin().is_terminal()
+                && stdout().is_terminal()
+                && stderr().is_terminal(),
             is_colored: args.no_color.as_deref().unwrap_or_default().is_empty()
                 && stdout().is_terminal(),
         };
