@@ -166,6 +166,25 @@ impl Catalog {
         found
     }
 
+    /// The roles and tokens whose device scope excludes the devices of a site. A scope such as
+    /// `NOT polygon:…` does so through the site's position, and widens when the site is deleted.
+    pub fn scopes_excluding(&self, site: &Name) -> Vec<(Kind, Name)> {
+        let excludes_site = |resource: &Resource| {
+            any_text(&Json::Object(resource.fields()), "devices", &mut |scope| {
+                self.selector(scope)
+                    .is_ok_and(|query| query.negates_site(site.as_str()))
+            })
+        };
+        let mut found = Vec::new();
+        for kind in [Kind::Role, Kind::Token] {
+            let scopes = self
+                .list(kind, None)
+                .filter(|(_, resource)| excludes_site(resource));
+            found.extend(scopes.map(|(name, _)| (kind, name.clone())));
+        }
+        found
+    }
+
     fn has_ended(&self, kind: Kind, name: &Name, resource: &Resource, now: Timestamp) -> bool {
         if kind == Kind::Silence {
             return Silence::from_resource(name, resource)

@@ -202,6 +202,15 @@ impl Query {
         })
     }
 
+    /// Returns whether the query names `site` under a negation.
+    pub(crate) fn negates_site(&self, site: &str) -> bool {
+        self.tree.has_negated_term(false, &|field, test| {
+            *field == Field::Site
+                && matches!(test, Predicate::Equals(_))
+                && test.matches(Value::Text(site))
+        })
+    }
+
     pub(crate) const fn tree(&self) -> &Node {
         &self.tree
     }

@@ -65,6 +65,21 @@ impl Node {
         }
     }
 
+    /// Whether a term under an odd number of negations passes a check.
+    pub(super) fn has_negated_term(
+        &self,
+        is_negated: bool,
+        check: &dyn Fn(&Field, &Predicate) -> bool,
+    ) -> bool {
+        match self {
+            Self::All(parts) | Self::Any(parts) => parts
+                .iter()
+                .any(|part| part.has_negated_term(is_negated, check)),
+            Self::Not(part) => part.has_negated_term(!is_negated, check),
+            Self::Term(term) => is_negated && check(&term.0, &term.1),
+        }
+    }
+
     /// Evaluates with three-valued logic. `None` means unknown.
     pub(super) fn evaluate(&self, facts: &dyn FieldValues) -> Option<bool> {
         match self {

@@ -87,3 +87,41 @@ async fn the_members_of_a_group_are_dependents_if_it_gives_them_policies() {
         );
     }
 }
+
+#[tokio::test]
+async fn devices_prevent_the_deletion_of_a_site_or_type_only_if_a_scope_would_widen() {
+    let api = Api::new().await;
+    api.node
+        .add_device("cam", r#"{"site":"hq","type":"camera"}"#)
+        .await;
+    let area = "polygon:13,52,13,53,14,53,14,52";
+    let rights = json!([{"kinds": ["devices"], "verbs": ["read"]}]);
+    for (path, spec) in [
+        ("sites/hq", json!({"gps": {"lat": 52.5, "lng": 13.4}})),
+        ("types/camera", json!({})),
+        ("groups/city", json!({"query": area})),
+        ("roles/inside", json!({"rights": rights, "devices": area})),
+        (
+            "roles/outside",
+            json!({"rights": rights, "devices": "NOT group:city"}),
+        ),
+    ] {
+        let body = json!({ "spec": spec }).to_string();
+        let created = api
+            .send("PUT", &format!("/api/v1/{path}"), &[JSON], &body)
+            .await;
+        assert_eq!(created.status, 201, "{created:?}");
+    }
+
+    let rejected = api.send("DELETE", "/api/v1/sites/hq", &[], "").await;
+    assert_eq!(
+        rejected.assert_problem(409, "conflict")["dependents"],
+        json!([{"kind": "role", "name": "outside"}, {"kind": "device", "name": "cam"}])
+    );
+    for path in ["types/camera", "roles/outside", "sites/hq"] {
+        let deleted = api
+            .send("DELETE", &format!("/api/v1/{path}"), &[], "")
+            .await;
+        assert_eq!(deleted.status, 204, "{deleted:?}");
+    }
+}

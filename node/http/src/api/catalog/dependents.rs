@@ -30,6 +30,18 @@ pub(super) fn of_resources(resources: impl IntoIterator<Item = (Kind, Name)>) ->
     resources.into_iter().map(dependent).collect()
 }
 
+/// Finds the resources that refer to a resource, or whose device scope would widen without it.
+pub(super) fn in_catalog(context: &Context, kind: Kind, name: &Name) -> Vec<Dependent> {
+    let now = context.services.clock.wall();
+    read(context, |catalog| {
+        let mut resources = catalog.dependents(kind, name, now);
+        if kind == Kind::Site {
+            resources.extend(catalog.scopes_excluding(name));
+        }
+        of_resources(resources)
+    })
+}
+
 /// Finds the devices or certificates that depend on a resource. The meta group cannot see them: they are stored in the shards.
 pub(super) async fn in_shards(
     context: &Context,
@@ -39,6 +51,11 @@ pub(super) async fn in_shards(
     let Some(resource) = read(context, |catalog| catalog.get(kind, name).cloned()) else {
         return Ok(Vec::new());
     };
+    // A device may name an undefined site or type, so devices alone do not prevent the deletion.
+    if matches!(kind, Kind::Site | Kind::Type) && in_catalog(context, kind, name).is_empty() {
+        return Ok(Vec::new());
+    }
+
     let (mut of_devices, mut of_certificates) = (DeviceFilter::default(), Filter::default());
     if kind == Kind::Site {
         of_devices.site = Some(name.to_string());

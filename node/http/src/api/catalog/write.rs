@@ -102,11 +102,8 @@ impl ChangeContext {
         let conflict = |found| dependents::conflict((kind, &name), found, rights.as_deref());
         let in_shards = dependents::in_shards(context, kind, &name).await?;
         if !in_shards.is_empty() {
-            let now = context.services.clock.wall();
-            let resources = read(context, |catalog| catalog.dependents(kind, &name, now));
-            return Err(conflict(
-                [dependents::of_resources(resources), in_shards].concat(),
-            ));
+            let resources = dependents::in_catalog(context, kind, &name);
+            return Err(conflict([resources, in_shards].concat()));
         }
         let deleted = if kind == Kind::Policy {
             self.delete_policy(context, name.clone(), conditions).await
