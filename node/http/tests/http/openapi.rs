@@ -282,6 +282,17 @@ async fn all_schema_references_resolve() {
     assert!(missing.is_empty(), "{missing:?}");
 }
 
+#[tokio::test]
+async fn the_schema_names_of_0_2_exist() {
+    let document = document().await;
+    for name in "Following Hindrance How Newcomer Outlook Papers Plain Tried Words".split(' ') {
+        assert!(
+            document["components"]["schemas"][name].is_object(),
+            "{name}"
+        );
+    }
+}
+
 fn visit(value: &Value, found: &mut impl FnMut(&str)) {
     match value {
         Value::Object(members) => {

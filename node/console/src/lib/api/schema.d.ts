@@ -6549,6 +6549,11 @@ export interface components {
             /** @description Up to 1,000 sites that have devices. The site with the largest share of offline or stale devices comes first. */
             sites: components["schemas"]["PlaceCounts"][];
         };
+        /**
+         * @deprecated
+         * @description Former name of `ConfigurationProgress`.
+         */
+        Following: components["schemas"]["ConfigurationProgress"];
         /** @description A definition that comes from a node's configuration instead of the catalog. */
         FromFile: components["schemas"]["Place"] & {
             /** @description The name. */
@@ -6693,6 +6698,11 @@ export interface components {
          *     }
          */
         HeartbeatRequest: Record<string, unknown>;
+        /**
+         * @deprecated
+         * @description Former name of `ProvisioningRejection`.
+         */
+        Hindrance: components["schemas"]["ProvisioningRejection"];
         /** @description The data that is missing from a response. */
         HistoryGaps: {
             /** @description Nodes that could not read all of their files. Their logs name the files. */
@@ -6730,6 +6740,11 @@ export interface components {
              */
             value?: number | null;
         };
+        /**
+         * @deprecated
+         * @description Former name of `AuthenticationMethod`.
+         */
+        How: components["schemas"]["AuthenticationMethod"];
         /** @description Things, shadows and certificates from AWS. */
         ImportBatch: {
             /**
@@ -7122,6 +7137,11 @@ export interface components {
             /** @description Whether to record the first 256 bytes of each payload. Fleet provisioning payloads are never recorded. */
             payloads?: boolean;
         };
+        /**
+         * @deprecated
+         * @description Former name of `RegistrationRequest`.
+         */
+        Newcomer: components["schemas"]["RegistrationRequest"];
         /** @description A node of the cluster. */
         Node: {
             /** @description The address at which other nodes reach this node. */
@@ -7255,6 +7275,16 @@ export interface components {
             /** @description The end, exclusive. */
             to: components["schemas"]["Moment"];
         };
+        /**
+         * @deprecated
+         * @description Former name of `TemplateTestDevice`.
+         */
+        Outlook: components["schemas"]["TemplateTestDevice"];
+        /**
+         * @deprecated
+         * @description Former name of `DeviceCertificateBundle`.
+         */
+        Papers: components["schemas"]["DeviceCertificateBundle"];
         /** @description The passphrase that protects the secrets in a backup. */
         Passphrase: {
             /** @description The passphrase. You need it to restore the backup. */
@@ -7340,6 +7370,11 @@ export interface components {
             /** @description The name. */
             name: string;
         };
+        /**
+         * @deprecated
+         * @description Former name of `EmptyRequest`.
+         */
+        Plain: components["schemas"]["EmptyRequest"];
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         PolicyDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -9786,6 +9821,11 @@ export interface components {
              */
             to: number;
         };
+        /**
+         * @deprecated
+         * @description Former name of `TemplateTestResult`.
+         */
+        Tried: components["schemas"]["TemplateTestResult"];
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         TypeDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -10109,6 +10149,11 @@ export interface components {
             /** @description The name in that row. */
             devicename?: string | null;
         };
+        /**
+         * @deprecated
+         * @description Former name of `HeartbeatRequest`.
+         */
+        Words: components["schemas"]["HeartbeatRequest"];
         /** @description A part of a site. */
         Zone: {
             /** @description The floors that the zone covers, as integers or short strings. */

@@ -18,6 +18,19 @@ use self::security::SecuritySchemes;
 use super::{catalog, faces, routes::Description};
 use crate::problem::{Kind, Problem, ProblemBody};
 
+/// Schema names of release 0.2 and their successors. Generated clients use them as type names.
+const SCHEMA_ALIASES: [(&str, &str); 9] = [
+    ("Following", "ConfigurationProgress"),
+    ("Hindrance", "ProvisioningRejection"),
+    ("How", "AuthenticationMethod"),
+    ("Newcomer", "RegistrationRequest"),
+    ("Outlook", "TemplateTestDevice"),
+    ("Papers", "DeviceCertificateBundle"),
+    ("Plain", "EmptyRequest"),
+    ("Tried", "TemplateTestResult"),
+    ("Words", "HeartbeatRequest"),
+];
+
 #[derive(OpenApi)]
 #[openapi(
     info(
@@ -76,6 +89,15 @@ fn openapi() -> Value {
     }
     let schemas = document.pointer_mut("/components/schemas");
     catalog::form_hints::add(schemas.expect("the header has schemas"));
+
+    for (alias, name) in SCHEMA_ALIASES {
+        let schema = serde_json::json!({
+            "$ref": format!("#/components/schemas/{name}"),
+            "description": format!("Former name of `{name}`."),
+            "deprecated": true,
+        });
+        object(&mut document, ["components", "schemas"]).insert(alias.to_owned(), schema);
+    }
     document
 }
 
