@@ -15,7 +15,7 @@ use tokio::{
     task::{JoinHandle, JoinSet},
     time::MissedTickBehavior,
 };
-use umbel_core::{cluster::Release, ids::NodeId, time::Timestamp};
+use umbel_core::{cluster::Release, ids::NodeId, supervision::critical, time::Timestamp};
 use umbel_storage::{Nodes, Reachability};
 
 use crate::{
@@ -78,7 +78,7 @@ impl ClockOffsets {
             known: Mutex::default(),
             task: Mutex::default(),
         });
-        let task = tokio::spawn(measure(Arc::downgrade(&offsets)));
+        let task = tokio::spawn(critical("clock_offsets", measure(Arc::downgrade(&offsets))));
         *offsets.task.lock() = Some(task);
         offsets
     }

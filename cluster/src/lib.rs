@@ -16,7 +16,6 @@ mod clock_offsets;
 mod codec;
 pub mod config;
 pub mod control;
-mod critical_task;
 mod duplicate_node;
 mod error;
 pub mod gossip;

@@ -17,6 +17,7 @@ use tokio::{sync::watch, task::JoinHandle, time::Instant};
 use umbel_core::{
     cluster::{ClusterMap, Release},
     ids::{NodeId, ShardId, Term},
+    supervision::critical,
 };
 use umbel_storage::{Boot, Ledger, Nodes, Owner, Peer, Reachability};
 
@@ -86,7 +87,10 @@ impl Owners {
         let ear = AnnouncementHandler(Arc::downgrade(&owners));
         control.register(Kind::Ownership, Arc::new(ear));
         let peers = owners.transport.peers();
-        let task = tokio::spawn(announce_loop(Arc::downgrade(&owners), peers));
+        let task = tokio::spawn(critical(
+            "owner_announcements",
+            announce_loop(Arc::downgrade(&owners), peers),
+        ));
         *owners.task.lock() = Some(task);
         owners
     }

@@ -41,6 +41,6 @@ pub mod topic;
 pub mod users;
 
 pub use base::{
-    backoff, geo, ids, json, message, quota, shared_map, spelling, spreadsheet, text, time,
-    timeouts, token_bucket, wheel, zone,
+    backoff, geo, ids, json, message, quota, shared_map, spelling, spreadsheet, supervision, text,
+    time, timeouts, token_bucket, wheel, zone,
 };

@@ -18,6 +18,7 @@ mod recover;
 mod renewal;
 mod run;
 mod shutdown;
+mod supervisor;
 mod systemd;
 pub mod telemetry;
 #[cfg(test)]

@@ -13,6 +13,7 @@ use std::{
 use anyhow::Result;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use umbel_actors::ports::Clock as _;
+use umbel_core::supervision::critical;
 use umbel_ctl::{
     commands::{self, certificates::ca, provisioning::device},
     help,
@@ -33,6 +34,7 @@ use crate::{
     preflight::{self, PreflightError},
     private, recover,
     shutdown::{Parent, ShutdownSignals},
+    supervisor,
     systemd::{self, notify},
     telemetry, threads, warnings,
 };
@@ -332,6 +334,7 @@ async fn serve<T>(
     ready: impl FnOnce(&Endpoints) -> T,
 ) -> Result<ExitReason> {
     telemetry::start_log(&config.log)?;
+    supervisor::install();
     let metrics = telemetry::start_metrics()?;
     let mut end_request = ShutdownSignals::register(parent)?;
     log_config_warnings(config);
@@ -355,10 +358,9 @@ async fn serve<T>(
     notify(sd_notify::NotifyState::Ready);
     let company = ready(node.endpoints());
     let watchdog = systemd::watchdog();
-    let reloading = tokio::spawn(reload_on_sighup(
-        hangup,
-        path.map(Path::to_owned),
-        node.tls_listeners(),
+    let reloading = tokio::spawn(critical(
+        "config_reload",
+        reload_on_sighup(hangup, path.map(Path::to_owned), node.tls_listeners()),
     ));
     let asked = tokio::select! {
         signal = end_request.recv() => Ok(signal),

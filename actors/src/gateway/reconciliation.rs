@@ -17,6 +17,7 @@ use umbel_core::{
     backoff::{Backoff, Jitter},
     device::Disconnect,
     ids::{ClientId, NodeId, ShardId, Term},
+    supervision::critical,
 };
 use umbel_storage::nodes::{Boot, Owner, Reachability};
 
@@ -64,9 +65,18 @@ pub struct GatewayTasks {
 impl GatewayTasks {
     pub(crate) fn start(inner: Arc<Inner>) -> Self {
         let (stop, stopped) = watch::channel(false);
-        tokio::spawn(forwarding::run(Arc::clone(&inner), stopped.clone()));
-        tokio::spawn(frames::run(Arc::clone(&inner), stopped.clone()));
-        let task = tokio::spawn(run_reconciler(Arc::clone(&inner), stopped));
+        tokio::spawn(critical(
+            "report_forwarding",
+            forwarding::run(Arc::clone(&inner), stopped.clone()),
+        ));
+        tokio::spawn(critical(
+            "controller_frames",
+            frames::run(Arc::clone(&inner), stopped.clone()),
+        ));
+        let task = tokio::spawn(critical(
+            "gateway_reconciler",
+            run_reconciler(Arc::clone(&inner), stopped),
+        ));
         Self {
             _checkpoints: checkpoint::spawn(Arc::clone(&inner)),
             inner,

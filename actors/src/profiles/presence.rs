@@ -9,6 +9,7 @@ use umbel_core::{
     ids::ClientId,
     json::Json,
     profiles::{CONNECTED, Interpretation},
+    supervision::critical,
 };
 
 use super::apply::{Job, MessageSource};
@@ -30,7 +31,7 @@ pub(super) struct PresenceChange {
 /// without an announcement or a will.
 pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
     let (mut events, router) = (router.events(None), Arc::downgrade(&router.0));
-    let watching = tokio::spawn(async move {
+    let watching = tokio::spawn(critical("profile_presence", async move {
         loop {
             let event = match events.next().await {
                 Delivery::Event(event) => event,
@@ -47,7 +48,7 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
                 drop(router.submit(job));
             }
         }
-    });
+    }));
     watching.abort_handle()
 }
 

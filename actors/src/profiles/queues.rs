@@ -1,8 +1,12 @@
 //! Per-device queues of profile jobs. A device runs one job at a time, so the later of two states
 //! wins. A flooding device fills only its own queue.
 
-use std::collections::{HashMap, VecDeque, hash_map::Entry};
+use std::{
+    collections::{HashMap, VecDeque, hash_map::Entry},
+    panic::AssertUnwindSafe,
+};
 
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use umbel_core::ids::DeviceId;
@@ -95,7 +99,11 @@ impl FleetRouter {
         let mut bytes = 0;
         while let Some((job, done)) = self.0.profiles.queues.next(&device, bytes) {
             bytes = weight(&job);
-            let outcome = Box::pin(self.apply(&job)).await;
+            // A panic fails one message, and must not block the device's queue.
+            let outcome = AssertUnwindSafe(Box::pin(self.apply(&job)))
+                .catch_unwind()
+                .await;
+            let outcome = outcome.unwrap_or(Err(Refused::Unknown));
             // A QoS 0 message has no waiting receiver.
             done.send(outcome).unwrap_or_default();
         }

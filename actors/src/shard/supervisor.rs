@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 use tracing::{error, warn};
+use umbel_core::supervision::critical;
 
 use super::{
     Shard,
@@ -136,9 +137,12 @@ impl Actor for RootSupervisor {
         for (supervisor, shard) in supervisors {
             if *supervisor == child.get_id() && !shard.common.is_stopping() {
                 error!(shard = %shard.id, error = why, "the shard's supervisor stopped; restarting it");
-                shard.set_supervisor(None);
-                shard.unregister_all_actors();
-                *supervisor = start(shard, myself.get_cell()).await?;
+                let restart = async {
+                    shard.set_supervisor(None);
+                    shard.unregister_all_actors();
+                    start(shard, myself.get_cell()).await
+                };
+                *supervisor = critical("root_supervisor", restart).await?;
             }
         }
         Ok(())

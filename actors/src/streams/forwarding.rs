@@ -24,6 +24,7 @@ use tokio::{
 use umbel_core::{
     ids::{NodeId, ShardId},
     streams::{NotStored, Report},
+    supervision::critical,
 };
 
 use super::{
@@ -210,7 +211,10 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             while sendings.try_join_next().is_some() {}
             let awaited = inner.reports.awaited.swap(0, Relaxed);
             for (owner, shipment) in inner.dispatch_batches() {
-                sendings.spawn(Arc::clone(&inner).send_batches(owner, shipment));
+                sendings.spawn(critical(
+                    "report_batches",
+                    Arc::clone(&inner).send_batches(owner, shipment),
+                ));
             }
             inner.reports.linger(awaited).await;
         }

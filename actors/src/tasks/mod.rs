@@ -21,7 +21,7 @@ use tokio::{
     task::{JoinHandle, yield_now},
     time::{Instant, sleep},
 };
-use umbel_core::backoff::Backoff;
+use umbel_core::{backoff::Backoff, supervision::critical};
 
 use self::status::Status;
 use crate::ports::BoxFuture;
@@ -99,7 +99,10 @@ impl Task {
     #[inline(never)]
     fn start(self, job: Box<dyn Job>) -> TaskHandle {
         let status = Status::register(self.name);
-        TaskHandle(Some(tokio::spawn(self.run(job, status))))
+        TaskHandle(Some(tokio::spawn(critical(
+            "task_runner",
+            self.run(job, status),
+        ))))
     }
 
     async fn run(mut self, mut job: Box<dyn Job>, mut status: Status) {

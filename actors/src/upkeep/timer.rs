@@ -9,7 +9,7 @@ use tokio::{
     time::{MissedTickBehavior, interval},
 };
 use tracing::error;
-use umbel_core::{device::Input, ids::ClientId};
+use umbel_core::{device::Input, ids::ClientId, supervision::critical};
 
 use super::{
     garbage_collection::Sweeper,
@@ -34,7 +34,7 @@ impl TimerTask {
     pub(crate) fn start(common: Arc<Common>, shards: Arc<[Arc<Shard>]>) -> Self {
         let sweeper = Sweeper::spawn(Arc::clone(&common), Arc::clone(&shards));
         let (stop, mut stopped) = watch::channel(false);
-        let task = tokio::spawn(async move {
+        let task = tokio::spawn(critical("shard_timers", async move {
             let mut ticks = interval(common.config.tick);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -53,7 +53,7 @@ impl TimerTask {
                     changed = stopped.changed() => if changed.is_err() { return },
                 }
             }
-        });
+        }));
         Self {
             stop,
             task,

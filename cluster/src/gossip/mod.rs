@@ -28,7 +28,7 @@ use tokio::{
     task::JoinHandle,
     time::timeout,
 };
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, supervision::critical};
 use umbel_storage::nodes::Boot;
 
 pub use self::{
@@ -148,13 +148,16 @@ impl Gossip {
         )?;
         let (orders, ordered) = mpsc::channel(COMMANDS_MAX);
         let (shown, members) = watch::channel(Vec::new());
-        let task = tokio::spawn(task::run(task::GossipDriver::new(
-            socket,
-            core,
-            config.seeds,
-            ordered,
-            shown,
-        )));
+        let task = tokio::spawn(critical(
+            "gossip",
+            task::run(task::GossipDriver::new(
+                socket,
+                core,
+                config.seeds,
+                ordered,
+                shown,
+            )),
+        ));
         Ok(Self {
             orders,
             members,

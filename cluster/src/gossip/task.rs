@@ -8,6 +8,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tracing::{debug, info, warn};
+use umbel_core::supervision::critical;
 
 use super::{GossipCommand, Member, core::Core, event::MembershipEvent, metrics::Meters};
 use crate::{LocalHealth, clock::BootInstant, local_health::STALL};
@@ -128,7 +129,10 @@ impl GossipDriver {
 /// Runs until a leave command arrives or the handle is dropped.
 pub(super) async fn run(mut shell: GossipDriver) {
     let (found, mut seeds) = watch::channel(BTreeSet::new());
-    let resolving = tokio::spawn(resolve(std::mem::take(&mut shell.seeds), found));
+    let resolving = tokio::spawn(critical(
+        "gossip_seeds",
+        resolve(std::mem::take(&mut shell.seeds), found),
+    ));
     let mut buffer = vec![0; RECEIVED_MAX];
     // A separate instance, because gossip does not depend on the link.
     let health = LocalHealth::default();

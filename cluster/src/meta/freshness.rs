@@ -26,6 +26,7 @@ use tokio::{
 use umbel_core::{
     cluster::Release,
     ids::{NodeId, ShardId},
+    supervision::critical,
 };
 use umbel_storage::Reachability;
 
@@ -135,7 +136,10 @@ impl Freshness {
         this.include(Source::Revocations, meta.revocations().watch());
         let inner = Arc::downgrade(&meta.inner);
         control.register(Kind::Freshness, Arc::new(Responder(Weak::clone(&inner))));
-        meta.spawn(Arc::clone(&this).run(Arc::clone(&meta.inner), leaderless_max));
+        meta.spawn(critical(
+            "catalog_lease",
+            Arc::clone(&this).run(Arc::clone(&meta.inner), leaderless_max),
+        ));
         this
     }
 

@@ -17,6 +17,7 @@ use umbel_core::{
         Profile, Request, decide,
     },
     ids::{NodeId, ShardId},
+    supervision::critical,
     time::Timestamp,
 };
 use umbel_storage::{Nodes, PeerError, ReadError};
@@ -33,7 +34,6 @@ use super::{
     view::{self, MapCache},
 };
 use crate::{
-    critical_task::critical_task,
     link::{BoxFuture, Handler, Transport},
     wire,
 };
@@ -156,18 +156,16 @@ impl Meta {
             fences: Mutex::default(),
         });
         let mut tasks = JoinSet::new();
-        let fatal = || Arc::clone(&inner.config.fatal);
         let (following, driving) = (
             follow(Arc::clone(&inner)),
             driver::drive(Arc::clone(&inner)),
         );
-        tasks.spawn(critical_task(
-            "following the cluster map",
-            fatal(),
-            following,
+        tasks.spawn(critical("cluster_map", following));
+        tasks.spawn(critical(
+            "node_registration",
+            register_node(Arc::clone(&inner)),
         ));
-        tasks.spawn(register_node(Arc::clone(&inner)));
-        tasks.spawn(critical_task("the driver", fatal(), driving));
+        tasks.spawn(critical("meta_driver", driving));
         Ok(Arc::new(Self {
             inner,
             tasks: Mutex::new(tasks),

@@ -24,7 +24,10 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, oneshot, watch};
-use umbel_core::ids::{ShardId, Term};
+use umbel_core::{
+    ids::{ShardId, Term},
+    supervision::critical,
+};
 use umbel_storage::{
     log::{GroupId, GroupLog},
     simulation::Bug,
@@ -405,11 +408,11 @@ fn watch_leadership(
 ) {
     if let Some(mux) = mux {
         let attention = Arc::clone(mux.poll_rate());
-        tokio::spawn(async move {
+        tokio::spawn(critical("raft_state_watcher", async move {
             while server.changed().await.is_ok() {
                 attention.boost();
             }
-        });
+        }));
     }
 }
 

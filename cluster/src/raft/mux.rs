@@ -23,7 +23,7 @@ use tokio::{
     task::JoinSet,
     time::Instant,
 };
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, supervision::critical};
 use umbel_storage::{PeerError, Reachability};
 
 use crate::{
@@ -157,7 +157,9 @@ impl Mux {
             me: Weak::clone(me),
         });
         let watching = watch_links(Arc::clone(&mux.transport), Arc::downgrade(&mux));
-        mux.tasks.lock().spawn(watching);
+        mux.tasks
+            .lock()
+            .spawn(critical("raft_peer_watcher", watching));
         mux
     }
 
@@ -311,7 +313,9 @@ impl Mux {
             Arc::clone(&self.transport),
             Weak::clone(&self.me),
         );
-        self.tasks.lock().spawn_on(sending, &self.home);
+        self.tasks
+            .lock()
+            .spawn_on(critical("raft_sender", sending), &self.home);
         lane
     }
 

@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use strum::IntoEnumIterator as _;
 use tokio::sync::watch;
-use umbel_core::ids::{NodeId, ShardId};
+use umbel_core::{
+    ids::{NodeId, ShardId},
+    supervision::critical,
+};
 use umbel_storage::{
     Owner, crash,
     log::{GroupId, LogError, Meta},
@@ -14,7 +17,6 @@ use umbel_storage::{
 use super::{ChangeError, Changed, Members, Shards, start_all};
 use crate::{
     batcher,
-    critical_task::critical_task,
     error::StartError,
     raft::group::{Group, StartMode},
     shard::Shard,
@@ -52,9 +54,8 @@ impl Shards {
             .clone()
             .filter(|_| shard.id != ShardId::META);
         let batcher = batcher::run(shard, log, meters);
-        let fatal = Arc::clone(&self.parts.fatal);
         self.batchers.lock().spawn_on(
-            critical_task("a batcher", fatal, batcher),
+            critical("write_batcher", batcher),
             &work.unwrap_or_else(tokio::runtime::Handle::current),
         );
     }

@@ -17,7 +17,10 @@ use tokio::{
     task::{JoinHandle, JoinSet},
     time::Instant,
 };
-use umbel_core::ids::{ShardId, Term};
+use umbel_core::{
+    ids::{ShardId, Term},
+    supervision::critical,
+};
 use umbel_storage::{
     Boot, Ledger, Pairs, ProposeError, ReadError, Receipt, Table, Write, log::GroupLog,
     state::State,
@@ -27,7 +30,6 @@ pub use crate::raft::group::{ChangeError, Changed, Members};
 use crate::{
     codec,
     config::Config,
-    critical_task::critical_task,
     error::StartError,
     group_handler::GroupHandler,
     identity,
@@ -134,12 +136,7 @@ impl Shards {
             leave_at: Instant::now(),
         };
         let mut tasks = self.tasks.lock();
-        let fatal = || Arc::clone(&self.parts.fatal);
-        tasks.push(tokio::spawn(critical_task(
-            "the keeper",
-            fatal(),
-            keeper.run(),
-        )));
+        tasks.push(tokio::spawn(critical("shard_maintenance", keeper.run())));
         if let Some(mux) = &self.parts.mux {
             let lives = RollbackGuard::new(
                 self.boot,
@@ -150,18 +147,14 @@ impl Shards {
             let lives = Arc::new(lives.map_err(StartError::IdentityUnknown)?);
             let handler = GroupHandler::new(&self.hosted, mux, &lives);
             let telling = rollback_guard::run(lives, mux.transport().peers());
-            tasks.push(tokio::spawn(critical_task(
-                "the count of lives",
-                fatal(),
-                telling,
-            )));
+            tasks.push(tokio::spawn(critical("rollback_guard", telling)));
             mux.transport().serve(Service::Raft, Arc::new(handler));
             let receiver = Receiver(Arc::downgrade(&self.hosted));
             mux.transport().serve(Service::Bulk, Arc::new(receiver));
             let (hosted, heartbeat) = (Arc::clone(&self.hosted), self.config.heartbeat);
             let log = Arc::clone(&self.log);
             let ticker = ticker::run(hosted, Arc::clone(mux), log, heartbeat);
-            tasks.push(tokio::spawn(critical_task("the ticker", fatal(), ticker)));
+            tasks.push(tokio::spawn(critical("raft_ticker", ticker)));
         }
         Ok(())
     }

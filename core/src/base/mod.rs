@@ -9,6 +9,7 @@ pub mod quota;
 pub mod shared_map;
 pub mod spelling;
 pub mod spreadsheet;
+pub mod supervision;
 pub mod text;
 pub mod time;
 pub mod timeouts;

@@ -15,6 +15,7 @@ use umbel_cluster::{Members, Shards, meta::Meta};
 use umbel_core::{
     cluster::{ClusterMap, Node, NodeState},
     ids::{NodeId, ShardId},
+    supervision::critical,
 };
 use umbel_mqtt::broker::Broker;
 use umbel_storage::{
@@ -43,7 +44,7 @@ pub struct Drainer {
 impl Drainer {
     /// Spawns the task, which runs until aborted.
     pub fn start(self) -> JoinHandle<()> {
-        tokio::spawn(self.run())
+        tokio::spawn(critical("drain", self.run()))
     }
 
     async fn run(self) {

@@ -12,6 +12,7 @@ use metrics::counter;
 use parking_lot::{Condvar, Mutex, RwLock};
 use umbel_core::{
     streams::{NotStored, OnStored, Readings},
+    supervision::run_critical,
     time::Timestamp,
 };
 
@@ -190,7 +191,7 @@ impl History {
         let shared = Arc::new(Shared::new(config, environment));
         let running = WriterThread(Arc::clone(&shared));
         let thread = thread::Builder::new().name("history".to_owned());
-        let thread = thread.spawn(move || running.run())?;
+        let thread = thread.spawn(move || run_critical("history_writer", || running.run()))?;
         Ok(Self {
             shared,
             thread: Mutex::new(Some(thread)),

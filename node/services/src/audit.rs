@@ -18,6 +18,7 @@ use tokio::{
 use umbel_core::{
     audit::{AuditId, DenialAggregator, Entry},
     ids::ShardId,
+    supervision::critical,
 };
 
 use crate::Services;
@@ -62,7 +63,10 @@ impl AuditWriter {
             refusals: Mutex::default(),
         });
         // The task exits when the server stops.
-        drop(tokio::spawn(Arc::clone(&journal).run(stop)));
+        drop(tokio::spawn(critical(
+            "audit_journal",
+            Arc::clone(&journal).run(stop),
+        )));
         journal
     }
 

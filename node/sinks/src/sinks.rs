@@ -26,6 +26,7 @@ use umbel_core::{
     message::Message,
     sinks::{DeadLetter, Sink, State, Status, Target},
     streams::{NotStored, SinkPort, SpoolFuture, StreamOutput},
+    supervision::{critical, restarting},
 };
 
 use crate::{
@@ -150,7 +151,10 @@ impl Sinks {
             created,
             revision: 0,
             sink,
-            _writer: AbortOnDropHandle::new(tokio::spawn(Arc::clone(&queue).run())),
+            _writer: AbortOnDropHandle::new(tokio::spawn(critical(
+                "spool_writer",
+                Arc::clone(&queue).run(),
+            ))),
             queue,
             delivery: None,
         }
@@ -167,8 +171,12 @@ impl Sinks {
         };
         queue.stats.restarted(state, sink.spool.bytes_max);
         if !sink.is_paused {
-            let delivery = Delivery::new(name, Arc::clone(queue), self.run);
-            let task = tokio::spawn(Box::pin(delivery.run(sink.target.clone())));
+            let queue = Arc::clone(queue);
+            let target = sink.target.clone();
+            let run = self.run;
+            let deliver =
+                move || Delivery::new(name.clone(), Arc::clone(&queue), run).run(target.clone());
+            let task = tokio::spawn(restarting("sink_delivery", sleep, deliver));
             running.delivery = Some(AbortOnDropHandle::new(task));
         }
     }

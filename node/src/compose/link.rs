@@ -28,6 +28,7 @@ use umbel_cluster::{
 use umbel_core::{
     cluster::{ClusterMap, Command, Profile, Release, Roles},
     ids::NodeId,
+    supervision::critical,
 };
 use umbel_storage::Boot;
 
@@ -192,7 +193,7 @@ pub(super) struct MembershipSync {
 impl MembershipSync {
     /// Spawns the task, which runs until aborted.
     pub(super) fn start(self) -> JoinHandle<()> {
-        tokio::spawn(self.run())
+        tokio::spawn(critical("membership_follower", self.run()))
     }
 
     async fn run(mut self) {
@@ -200,9 +201,15 @@ impl MembershipSync {
         // Aborted together with this task.
         let mut introducing = JoinSet::new();
         let (meta, profile) = (Arc::clone(&self.meta), self.profile.clone());
-        introducing.spawn(sync_roles_and_zone(meta, self.identity.node, profile));
+        introducing.spawn(critical(
+            "node_profile",
+            sync_roles_and_zone(meta, self.identity.node, profile),
+        ));
         if let Some(name) = self.name.take() {
-            introducing.spawn(sync_name(Arc::clone(&self.meta), self.identity.node, name));
+            introducing.spawn(critical(
+                "node_name",
+                sync_name(Arc::clone(&self.meta), self.identity.node, name),
+            ));
         }
         loop {
             let known = Arc::clone(&map.borrow_and_update());

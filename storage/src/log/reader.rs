@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use umbel_core::supervision::run_critical;
 
 use super::{GroupId, queue::Shared};
 
@@ -37,20 +38,22 @@ impl Reader {
         let thread = Builder::new()
             .name("log-reader".to_owned())
             .spawn(move || {
-                for ReadRequest {
-                    group,
-                    range,
-                    bytes_max,
-                    answer,
-                } in receiver
-                {
-                    if answer
-                        .send(shared.disk.fetch(group, range, bytes_max))
-                        .is_err()
+                run_critical("log_reader", || {
+                    for ReadRequest {
+                        group,
+                        range,
+                        bytes_max,
+                        answer,
+                    } in receiver
                     {
-                        tracing::debug!("the caller no longer waits for the entries");
+                        if answer
+                            .send(shared.disk.fetch(group, range, bytes_max))
+                            .is_err()
+                        {
+                            tracing::debug!("the caller no longer waits for the entries");
+                        }
                     }
-                }
+                });
             })?;
         Ok((Self(sender), thread))
     }

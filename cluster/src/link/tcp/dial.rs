@@ -18,6 +18,7 @@ use tracing::{debug, info, warn};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     cluster::Release,
+    supervision::critical,
 };
 
 use super::{
@@ -124,7 +125,7 @@ async fn link(
     let mut others = JoinSet::new();
     for lane in [Lane::Work, Lane::Bulk] {
         let following = run_secondary_lane(Arc::clone(shared), Arc::clone(peer), lane, life);
-        others.spawn_on(following, &shared.work);
+        others.spawn_on(critical("link_lane", following), &shared.work);
     }
     shared.meters.ups.increment(1);
     info!(peer = %peer.node, boot = welcome.boot.0, version = welcome.version,

@@ -37,7 +37,7 @@ use std::{
 
 use bytes::Bytes;
 use tokio::{net::TcpListener, sync::watch, time::timeout};
-use umbel_core::{cluster::Release, ids::NodeId, timeouts::TimeoutScale};
+use umbel_core::{cluster::Release, ids::NodeId, supervision::critical, timeouts::TimeoutScale};
 use umbel_storage::{PeerError, nodes::Peer};
 
 pub use self::config::{LinkError, TcpConfig};
@@ -86,10 +86,19 @@ impl TcpTransport {
         let shared = Arc::new(Shared::new(config, versions)?);
         let listener = TcpListener::bind(address).await.map_err(bound)?;
         let address = listener.local_addr().map_err(bound)?;
-        drop(tokio::spawn(accept::listen(Arc::clone(&shared), listener)));
-        drop(tokio::spawn(Arc::clone(&shared).publish()));
+        drop(tokio::spawn(critical(
+            "link_listener",
+            accept::listen(Arc::clone(&shared), listener),
+        )));
+        drop(tokio::spawn(critical(
+            "link_peers",
+            Arc::clone(&shared).publish(),
+        )));
         if !seeds.is_empty() {
-            drop(tokio::spawn(discovery::seek(Arc::clone(&shared), seeds)));
+            drop(tokio::spawn(critical(
+                "link_discovery",
+                discovery::seek(Arc::clone(&shared), seeds),
+            )));
         }
         Ok(Arc::new(Self { shared, address }))
     }
@@ -123,7 +132,7 @@ impl TcpTransport {
             let remote = Remote::new(*node, addresses.clone(), changed);
             known.insert(*node, Arc::clone(&remote));
             let kept = dial::maintain_link(Arc::clone(&self.shared), remote);
-            drop(self.shared.home.spawn(kept));
+            drop(self.shared.home.spawn(critical("link_dialer", kept)));
         }
         self.shared.changed.notify_one();
     }

@@ -30,6 +30,7 @@ use umbel_core::{
     catalog::{Catalog, Change, ChangeError, Kind, Outcome, Resource},
     cluster::{ClusterMap, Release, RequestId},
     ids::Name,
+    supervision::critical,
     time::Timestamp,
 };
 use umbel_storage::{Ledger, Write};
@@ -78,14 +79,14 @@ impl CatalogStore {
     ) -> Result<Self, RowError> {
         let keeper = Arc::new(CatalogService::start(groups, clock)?);
         let followed = Arc::clone(&keeper);
-        let following = tokio::spawn(async move {
+        let following = tokio::spawn(critical("catalog_follower", async move {
             loop {
                 if let Err(error) = followed.refresh() {
                     fatal(error.to_string());
                 }
                 view::changed(followed.groups()).await;
             }
-        });
+        }));
         Ok(Self {
             keeper,
             meta: None,

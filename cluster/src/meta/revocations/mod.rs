@@ -21,6 +21,7 @@ use tokio::{
 use umbel_core::{
     certificates::{REVOCATION_UPDATES_MAX, RevocationUpdate, Revocations},
     cluster::Release,
+    supervision::critical,
 };
 
 pub(super) use self::service::RevocationService;
@@ -71,14 +72,14 @@ impl RevocationStore {
     ) -> Result<Self, RowError> {
         let keeper = Arc::new(RevocationService::start(groups, clock)?);
         let followed = Arc::clone(&keeper);
-        let following = tokio::spawn(async move {
+        let following = tokio::spawn(critical("revocation_follower", async move {
             loop {
                 if let Err(error) = followed.refresh() {
                     fatal(error.to_string());
                 }
                 view::changed(followed.groups()).await;
             }
-        });
+        }));
         Ok(Self {
             keeper,
             meta: None,

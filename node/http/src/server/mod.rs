@@ -30,7 +30,7 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 use tower::ServiceExt;
-use umbel_core::{overload::Cause, quota::Quota};
+use umbel_core::{overload::Cause, quota::Quota, supervision::critical};
 
 use umbel_services::access::address_key;
 
@@ -203,7 +203,10 @@ impl Server {
             limits: limits.clone(),
             stopped,
         };
-        let accepting = tokio::spawn(accept(listener, Arc::new(door), Arc::clone(&slots)));
+        let accepting = tokio::spawn(critical(
+            "http_listener",
+            accept(listener, Arc::new(door), Arc::clone(&slots)),
+        ));
         Self {
             address,
             stop,

@@ -16,6 +16,7 @@ use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 use thiserror::Error;
 use tokio::{net::TcpSocket, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use umbel_core::supervision::critical;
 
 use self::accept::AcceptLoop;
 pub use self::config::{ListenerConfig, TransportConfig};
@@ -80,7 +81,10 @@ impl<G: Admission> Listeners<G> {
                 tasks: tasks.clone(),
                 stop: stop.clone(),
             };
-            loops.push(tokio::spawn(accept.run(listener)));
+            loops.push(tokio::spawn(critical(
+                "mqtt_listener",
+                accept.run(listener),
+            )));
         }
         Ok(Self {
             edge: Arc::clone(edge),

@@ -9,6 +9,7 @@ use umbel_core::{
         Rule,
     },
     ids::Name,
+    supervision::restarting,
     time::Timestamp,
 };
 
@@ -61,7 +62,8 @@ impl AlertService {
     pub fn start(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) -> TaskHandle {
         self.sender.link_to(api, http);
         let (sources, sender) = (Arc::new(self.sources.clone()), Arc::clone(&self.sender));
-        tokio::spawn(evaluator::run(sources, sender)).into()
+        let evaluate = move || evaluator::run(Arc::clone(&sources), Arc::clone(&sender));
+        tokio::spawn(restarting("alert_evaluator", tokio::time::sleep, evaluate)).into()
     }
 
     /// Unlike the evaluator, this reports clear groups too, and exports no metrics.

@@ -32,6 +32,7 @@ use umbel_core::{
     device::Evidence,
     events::Event,
     ids::{DeviceId, EventId, Name},
+    supervision::critical,
     time::Timestamp,
 };
 use umbel_notify::{Chat, Picture, Post};
@@ -115,7 +116,11 @@ pub fn start(services: Arc<Services>) -> TaskHandle {
         sender,
         chats: Mutex::default(),
     };
-    tokio::spawn(run(Arc::new(telegram), news)).into()
+    tokio::spawn(critical(
+        "camera_notifications",
+        run(Arc::new(telegram), news),
+    ))
+    .into()
 }
 
 impl Observer {

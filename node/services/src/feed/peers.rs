@@ -11,7 +11,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_actors::{Delivery, LocalFleet};
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, supervision::critical};
 use umbel_storage::nodes::Reachability;
 
 use super::{EventStream, FeedItem, ForwardedEvent, to_forwarded_event};
@@ -58,7 +58,7 @@ async fn poll_events(fleet: &LocalFleet, from: Option<u64>) -> EventBatch {
 pub(super) fn subscribe_to_peers(cluster: ClusterService) -> EventStream {
     let (sender, receiver) = mpsc::channel(BUFFERED_EVENTS_MAX);
     let mut listening = JoinSet::new();
-    listening.spawn(listen(cluster, sender));
+    listening.spawn(critical("feed_peers", listen(cluster, sender)));
     // Dropping the stream aborts its tasks.
     let state = (receiver, listening);
     Box::pin(stream::unfold(state, async |(mut receiver, listening)| {
@@ -76,7 +76,7 @@ async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
         for peer in cluster.0.nodes.peers() {
             if peer.reach == Reachability::Connected && !asked.contains_key(&peer.node) {
                 let task = follow(cluster.clone(), peer.node, sender.clone());
-                asked.insert(peer.node, tasks.spawn(task));
+                asked.insert(peer.node, tasks.spawn(critical("feed_follower", task)));
             }
         }
         if changes.changed().await.is_err() {

@@ -21,7 +21,7 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
 };
-use umbel_core::time::Timestamp;
+use umbel_core::{supervision::critical, time::Timestamp};
 
 use super::{
     EventStream, FeedItem,
@@ -133,7 +133,7 @@ impl Relay {
         if ring.pump.as_ref().is_none_or(JoinHandle::is_finished) {
             ring.reset();
             let (relay, sources) = (Arc::downgrade(self), sources());
-            ring.pump = Some(tokio::spawn(pump(relay, sources)));
+            ring.pump = Some(tokio::spawn(critical("feed_relay", pump(relay, sources))));
         }
         let position = after.map_or(ring.next, |seen| seen.saturating_add(1));
         drop(ring);

@@ -18,6 +18,7 @@ use umbel_core::{
     configurations::resources,
     device::ShadowFields,
     rollouts::Rollouts,
+    supervision::critical,
     time::Timestamp,
 };
 
@@ -35,7 +36,10 @@ pub fn start(
     let fleet = router.local().clone();
     [
         spawn_reload(Arc::clone(catalog), fleet.clone(), tell),
-        tokio::spawn(async move { fleet.run_executions().await }).into(),
+        tokio::spawn(critical("rollout_executors", async move {
+            fleet.run_executions().await;
+        }))
+        .into(),
         Driver::new(Arc::clone(catalog), router.clone(), clock).spawn(rollouts),
     ]
 }

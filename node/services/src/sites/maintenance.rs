@@ -13,7 +13,10 @@ use umbel_actors::{
     sites::{LinkedSite, Task},
     tasks::{self, Next, TaskError, TaskHandle},
 };
-use umbel_core::sites::{Backlog, CloudEndpoint, Link, Role, SyncSide};
+use umbel_core::{
+    sites::{Backlog, CloudEndpoint, Link, Role, SyncSide},
+    supervision::restarting,
+};
 
 use super::{SiteService, exchange, metrics, model::LinkError, transfer::COUNTED_MAX};
 
@@ -168,8 +171,12 @@ impl LinkMaintenance {
         });
         if own.map(|(_, cloud)| cloud) != self.exchanges.as_ref().map(|(cloud, _)| cloud) {
             self.exchanges = own.map(|(site, cloud)| {
-                let run = exchange::run(Arc::clone(&self.sites), site.clone(), cloud.clone());
-                (cloud.clone(), AbortOnDropHandle::new(tokio::spawn(run)))
+                let sites = Arc::clone(&self.sites);
+                let site = site.clone();
+                let endpoint = cloud.clone();
+                let run = move || exchange::run(Arc::clone(&sites), site.clone(), endpoint.clone());
+                let task = tokio::spawn(restarting("site_exchange", tokio::time::sleep, run));
+                (cloud.clone(), AbortOnDropHandle::new(task))
             });
         }
     }

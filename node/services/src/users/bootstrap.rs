@@ -16,6 +16,7 @@ use umbel_core::{
     backoff::{Backoff, Jitter},
     catalog::{Change, ChangeError, Conditions, Kind, Verb},
     ids::Name,
+    supervision::critical,
     users::{User, secret::Purpose},
 };
 
@@ -240,17 +241,18 @@ pub async fn bootstrap(
     let credentials = settings.aws_credentials_file.clone();
     let ca = settings.ca_file.clone();
     let (people, signers) = (Arc::clone(people), Arc::clone(signers));
-    let mut found = AbortOnDropHandle::new(tokio::spawn(async move {
-        if let Some(ca) = ca
-            && !people.has_users()
-        {
-            signers.import_local_ca(&ca).await;
-        }
-        first.create_if_missing(Arc::clone(&people)).await;
-        if let Some(file) = credentials.filter(|file| !file.exists()) {
-            people.write_aws_credentials(&file).await;
-        }
-    }));
+    let mut found =
+        AbortOnDropHandle::new(tokio::spawn(critical("first_administrator", async move {
+            if let Some(ca) = ca
+                && !people.has_users()
+            {
+                signers.import_local_ca(&ca).await;
+            }
+            first.create_if_missing(Arc::clone(&people)).await;
+            if let Some(file) = credentials.filter(|file| !file.exists()) {
+                people.write_aws_credentials(&file).await;
+            }
+        })));
     if is_standalone && timeout(FIRST_USER_TIMEOUT, &mut found).await.is_err() {
         tracing::debug!("there is no first user yet");
     }

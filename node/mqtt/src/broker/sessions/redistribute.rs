@@ -16,7 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::time::{self, Instant};
-use umbel_core::{ids::ClientId, share};
+use umbel_core::{ids::ClientId, share, supervision::critical};
 use umbel_storage::{Table, Write};
 
 use super::Sessions;
@@ -173,7 +173,10 @@ impl Sessions {
             groups.entry(group).or_default().push(one);
         }
         for left in groups.into_values() {
-            runtime.spawn(redistribute_group(Weak::clone(&self.this), left));
+            runtime.spawn(critical(
+                "shared_redistribution",
+                redistribute_group(Weak::clone(&self.this), left),
+            ));
         }
     }
 

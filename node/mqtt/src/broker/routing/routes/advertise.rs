@@ -11,6 +11,7 @@ use umbel_actors::tasks::{self, Task};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     ids::{NodeId, ShardId, Term},
+    supervision::critical,
     time::Timestamp,
     topic::Filter,
 };
@@ -314,7 +315,10 @@ fn watch_peers(routing: &Weak<Routing>, spoken_to: &mut BTreeSet<NodeId>) -> tas
     routing.routes.sees_all.store(sees_all, Ordering::Release);
     for peer in peers {
         if spoken_to.insert(peer.node) {
-            tokio::spawn(advertise_to(Weak::clone(&routing.this), peer.node));
+            tokio::spawn(critical(
+                "route_advertiser",
+                advertise_to(Weak::clone(&routing.this), peer.node),
+            ));
         }
     }
     tasks::Next::Scheduled

@@ -15,7 +15,10 @@ use std::{
 
 use tokio::time::{self, Instant};
 use umbel_actors::ports::BoxFuture;
-use umbel_core::ids::{NodeId, ShardId};
+use umbel_core::{
+    ids::{NodeId, ShardId},
+    supervision::critical,
+};
 use umbel_storage::{Boot, PeerError, Reachability};
 
 use super::{
@@ -52,7 +55,10 @@ impl Routing {
         let awaited = RetryTarget::Owner(shard);
         let (pending, is_first) = self.routes.lanes.add(awaited, pieces, letter);
         if is_first {
-            tokio::spawn(drain_queue(Weak::clone(&self.this), awaited));
+            tokio::spawn(critical(
+                "deferred_messages",
+                drain_queue(Weak::clone(&self.this), awaited),
+            ));
         }
         pending
     }
@@ -78,7 +84,10 @@ impl Routing {
             return Outcome::NoMatch;
         }
         if is_first {
-            tokio::spawn(drain_queue(Weak::clone(&self.this), awaited));
+            tokio::spawn(critical(
+                "deferred_messages",
+                drain_queue(Weak::clone(&self.this), awaited),
+            ));
         }
         Outcome::Done
     }

@@ -19,6 +19,7 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     ids::{NodeId, ShardId},
     message::Message,
+    supervision::critical,
     topic::{Filter, Limits, allows_retained},
 };
 
@@ -153,7 +154,10 @@ impl Routing {
         Ok(match self.routes.topics.add(message, patience) {
             Added::Behind(pending) => pending,
             Added::First(pending) => {
-                tokio::spawn(drain_topic(Weak::clone(&self.this), topic));
+                tokio::spawn(critical(
+                    "retained_writes",
+                    drain_topic(Weak::clone(&self.this), topic),
+                ));
                 pending
             },
             Added::Full(Some(message)) if is_never_resent(&message, patience) => {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use umbel_core::{cluster::Release, ids::NodeId, message::Qos};
+use umbel_core::{cluster::Release, ids::NodeId, message::Qos, supervision::critical};
 use umbel_storage::{Boot, Reachability};
 
 use crate::broker::{
@@ -157,7 +157,10 @@ impl Routing {
             return; // the process ends
         };
         for node in first {
-            runtime.spawn(report_acks(Weak::clone(&self.this), node));
+            runtime.spawn(critical(
+                "shared_acks",
+                report_acks(Weak::clone(&self.this), node),
+            ));
         }
     }
 

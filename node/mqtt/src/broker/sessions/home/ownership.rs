@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use umbel_core::ids::{NodeId, SessionEpoch, ShardId, Term};
+use umbel_core::{
+    ids::{NodeId, SessionEpoch, ShardId, Term},
+    supervision::critical,
+};
 use umbel_storage::{
     ProposeError,
     nodes::{Boot, Peer, Reachability},
@@ -39,7 +42,9 @@ impl Sessions {
                     {
                         self.unload_shard(shard, before);
                         let sessions = Arc::clone(self);
-                        tokio::spawn(async move { sessions.load_shard(shard, term).await });
+                        tokio::spawn(critical("session_loading", async move {
+                            sessions.load_shard(shard, term).await;
+                        }));
                     }
                 },
                 // A lease may lapse briefly. The sessions stay loaded but unserved until another
@@ -144,7 +149,10 @@ impl Sessions {
             // Reads are still served while the disk is full.
             Err(ProposeError::StorageFull) => {
                 let sessions = Weak::clone(&self.this);
-                tokio::spawn(write_generation(sessions, (shard, term), generation));
+                tokio::spawn(critical(
+                    "session_generation",
+                    write_generation(sessions, (shard, term), generation),
+                ));
             },
             Err(_) => return None,
         }
