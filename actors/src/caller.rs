@@ -1,17 +1,49 @@
-//! The cancellation token and the deadline of the current request.
+//! The cancellation token, the deadline and the context of the current request.
 //!
 //! Dropping a future cannot cancel a request, because the request may be committing. Instead, each
 //! queue checks these values before any effect. They are task-local, because the layers between a
 //! socket and a queue have no use for them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 tokio::task_local! {
     static DEPARTURE: CancellationToken;
     static START_DEADLINE: Instant;
+    static CONTEXT: RequestContext;
+}
+
+/// The `tracing` target of the spans and events that follow a request.
+pub const LOG_TARGET: &str = "umbel::request";
+
+/// The properties of an HTTP request that its shard owners need. Sent between nodes since 0.4.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestContext {
+    /// The request ID. Set only if the gateway logs [`LOG_TARGET`].
+    pub id: Option<Arc<str>>,
+    /// The caller has the raised quotas of administrators and trusted apps.
+    pub is_trusted: bool,
+}
+
+impl RequestContext {
+    pub fn current() -> Self {
+        CONTEXT.try_with(Self::clone).unwrap_or_default()
+    }
+
+    /// Runs a request in this context. Tasks that it spawns do not inherit the context.
+    pub fn scope<F: Future>(self, request: F) -> impl Future<Output = F::Output> {
+        CONTEXT.scope(self, request)
+    }
+}
+
+/// See [`RequestContext::is_trusted`].
+pub fn is_trusted() -> bool {
+    CONTEXT
+        .try_with(|context| context.is_trusted)
+        .unwrap_or(false)
 }
 
 /// Runs work for a client. The client's connection cancels `departure` when its socket closes.

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use umbel_core::{device::Rules, events, ids::ClientId, timeouts::TimeoutScale};
+use umbel_core::{
+    device::Rules, events, ids::ClientId, quota::TrustedNames, timeouts::TimeoutScale,
+};
 
 use crate::{LoadShedder, bookkeeping::restart_policy::RestartPolicy};
 
@@ -34,6 +36,8 @@ pub struct Config {
     pub hot_shadows_max: usize,
     /// Most named shadows of one device.
     pub named_shadows_max: usize,
+    /// MQTT client IDs with raised quotas.
+    pub trusted_clients: TrustedNames,
     /// Restart policy for failing device actors.
     pub restart: RestartPolicy,
     /// Time for a disconnected gateway to reconnect and report its connections after an owner
@@ -75,6 +79,7 @@ impl Default for Config {
             request_ids_max: 1 << 20,
             hot_shadows_max: 16,
             named_shadows_max: 1_000,
+            trusted_clients: TrustedNames::default(),
             restart: RestartPolicy::default(),
             resync_within: Duration::from_secs(5),
             connect_within: Duration::from_millis(1_500),

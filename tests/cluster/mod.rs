@@ -41,6 +41,7 @@ mod quorum_loss;
 mod rebalance;
 mod removal;
 mod renewal;
+mod request_context;
 mod revocation;
 mod roles;
 mod rollouts;

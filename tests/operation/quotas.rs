@@ -288,3 +288,52 @@ fn data_above_a_lowered_quota_stays_usable() {
         ((true, true), (false, false))
     );
 }
+
+#[test]
+fn administrators_and_trusted_apps_have_raised_but_finite_quotas() {
+    let fleet = Fleet::start(&[
+        (
+            "UMBEL__QUOTAS__TRUSTED_CALLERS",
+            r#"["token:backend", "device:good"]"#,
+        ),
+        ("UMBEL__QUOTAS__TRUSTED_CLIENTS", r#"["good"]"#),
+        ("UMBEL__MQTT__RETAINED_MESSAGES_MAX", "12"),
+        ("UMBEL__QUOTAS__NAMED_SHADOWS_PER_DEVICE", "1"),
+        ("UMBEL__QUOTAS__UPLOAD_BUFFER_PER_CALLER", "1KiB"),
+        ("UMBEL__QUOTAS__EVENT_BYTES_PER_DEVICE", "4KiB"),
+        ("UMBEL__QUOTAS__EVENT_BYTES_PER_DEVICE_PER_MINUTE", "4KiB"),
+    ]);
+    let backend = fleet.token("backend");
+    let state = json!({ "reported": { "a": 1 } });
+    for (caller, device, quota) in [
+        (&fleet.admin, "good", 10),
+        (&backend, "bad", 10),
+        (&fleet.token("other"), "stolen", 1),
+    ] {
+        let create = |n| caller.call("PATCH", &format!("devices/{device}/shadows/s{n}"), &state);
+        assert_eq!((0..12).filter(|n| create(*n).status < 300).count(), quota);
+    }
+
+    for n in 0..5 {
+        let message =
+            json!({ "topic": format!("news/{n}"), "payload": "1", "qos": 1, "retain": true });
+        fleet.admin.ok("POST", "messages", &message);
+    }
+    let mut session = fleet.mqtt("good", &fleet.good);
+    let retained = (0..12).filter(|n| session.retain(&format!("umbel/devices/good/{n}"), "1") == 0);
+    assert_eq!(retained.count(), 7, "the rest of the node's limit");
+
+    let device = fleet.https(Some(&fleet.good));
+    for id in ["a", "b", "c"] {
+        device.ok("POST", "devices/good/events", &events(id, 8_000));
+    }
+
+    let mut streams = Vec::new();
+    for _ in 0..128 {
+        assert_eq!(
+            streams.push_mut(backend.begin("GET", "events", 0)).status(),
+            200
+        );
+    }
+    assert_eq!(backend.begin("GET", "events", 0).status(), 429);
+}

@@ -40,6 +40,7 @@ pub(crate) async fn decide(
     work: Work,
     call: Option<Call>,
     asker: &Responder,
+    is_trusted: bool,
     hot: &mut DeviceCache,
 ) -> CommandResult {
     if let Some(fail_point) = &shard.common.config.fail_point {
@@ -49,6 +50,7 @@ pub(crate) async fn decide(
         shard,
         slot,
         asker,
+        is_trusted,
         term: shard.term_for(slot.id())?,
         received: None,
     };
@@ -89,6 +91,8 @@ pub(super) struct CommandContext<'a> {
     pub(super) shard: &'a Arc<Shard>,
     pub(super) slot: &'a Arc<Slot>,
     pub(super) asker: &'a Responder,
+    /// The HTTP caller has raised quotas.
+    pub(super) is_trusted: bool,
     pub(super) term: Term,
     /// The item received over a site link, while it is being applied.
     pub(super) received: Option<&'a Received>,

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, ActorRuntime, SpawnErr};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tracing::debug;
+use tracing::{Instrument as _, Span, debug, field::display};
 use umbel_core::{
     device::{Input, Reply},
     ids::NodeId,
@@ -34,6 +34,7 @@ use umbel_core::{
 use self::{cache::DeviceCache, decide::decide};
 use crate::{
     bookkeeping::{gateway_sweep::GatewaySweep, timers::Alarm},
+    caller::LOG_TARGET,
     metrics::CommandKind,
     model::Refused,
     rpc::Call,
@@ -81,6 +82,9 @@ pub(crate) struct Command {
     pub(crate) asked: Instant,
     /// After this time, the command is rejected instead of started.
     pub(crate) start_deadline: Option<Instant>,
+    /// The caller has raised quotas.
+    pub(crate) is_trusted: bool,
+    pub(crate) span: Span,
 }
 
 /// Sends the response at most once, normally after the command has completed.
@@ -174,6 +178,8 @@ async fn work(
         reply,
         asked,
         start_deadline,
+        is_trusted,
+        span,
     } = command;
     let (alarm, roll) = match &work {
         Work::Alarm(alarm) => (Some(*alarm), None),
@@ -192,8 +198,15 @@ async fn work(
     let answer = if is_late_connect || is_expired {
         Err(Refused::Overloaded)
     } else {
-        decide((shard, slot), work, call, &asker, hot).await
+        decide((shard, slot), work, call, &asker, is_trusted, hot)
+            .instrument(span.clone())
+            .await
     };
+    span.in_scope(|| {
+        let error = answer.as_ref().err().map(display);
+        debug!(target: LOG_TARGET, error, elapsed = ?asked.elapsed(), "command completed");
+    });
+
     let done = Completion {
         kind,
         asked,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use umbel_core::{
     device::Reply,
-    quota::Quota,
-    shadow::{self, Request, Shadow, ShadowError, ShadowKind, Verb},
+    quota::{Quota, TRUSTED_FACTOR},
+    shadow::{self, Origin, Request, Shadow, ShadowError, ShadowKind, Verb},
 };
 use umbel_storage::table::Table;
 
@@ -53,10 +53,19 @@ impl CommandContext<'_> {
         if !creates || common.config.rules.configuration.is_config_shadow(kind) {
             return Ok(None);
         }
-        let max = common.config.named_shadows_max;
+
+        let raised_max = common
+            .config
+            .named_shadows_max
+            .saturating_mul(TRUSTED_FACTOR);
+        let max = if self.has_raised_quota(&request.origin) {
+            raised_max
+        } else {
+            common.config.named_shadows_max
+        };
         let named = match &mut hot.named {
             Some(named) => named,
-            unread @ None => unread.insert(self.read_named(max)?),
+            unread @ None => unread.insert(self.read_named(raised_max)?),
         };
         let has_room = named.has_room_for(kind, max);
         let Some(device) = self.slot.id().as_device().filter(|_| !has_room) else {
@@ -72,6 +81,16 @@ impl CommandContext<'_> {
         }
         telling.wait_delivered(self.shard, self.slot.id()).await;
         Ok(Some(Reply::Shadow(reply)))
+    }
+
+    fn has_raised_quota(&self, origin: &Origin) -> bool {
+        let trusted = &self.shard.common.config.trusted_clients;
+        match origin {
+            Origin::Mqtt { client } | Origin::Connection { client, .. } => {
+                self.is_trusted || trusted.contains(client.as_str())
+            },
+            Origin::Http | Origin::Import => self.is_trusted,
+        }
     }
 
     fn read_named(&self, max: usize) -> Result<NamedShadows, Refused> {

@@ -15,6 +15,7 @@ use super::{
     rpc::Written,
 };
 use crate::{
+    caller,
     feed::FleetEventKind,
     metrics::{DEVICE_EVENTS, quota_exceeded},
     model::Refused,
@@ -132,7 +133,10 @@ impl<'a> Writer<'a> {
         };
         if common.oldest_release() >= Release::V0_3 {
             let usage = batch.usage(device)?.unwrap_or_else(|| Usage::since(number));
-            if let Err(full) = usage.check_quotas(before.as_ref(), &after, common.config.events) {
+            // Only the number of events and the size of the media store limit a trusted caller.
+            if !caller::is_trusted()
+                && let Err(full) = usage.check_quotas(before.as_ref(), &after, common.config.events)
+            {
                 full.quota().into_iter().for_each(quota_exceeded);
                 return Ok(Outcome::Rejected(full));
             }

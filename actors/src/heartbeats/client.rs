@@ -110,7 +110,7 @@ impl Inner {
     ) -> Result<Option<HeartbeatAck>, Refused> {
         let began = Instant::now();
         let request = request.into_request();
-        let response = match self.peers.call(owner, &request, self.timing.deadline).await {
+        let response = match self.call_peer(owner, &request, self.timing.deadline).await {
             Ok(response) => response.into_reply::<RecordHeartbeat>(),
             Err(PeerError::Busy(_)) => Err(Refused::Overloaded),
             Err(PeerError::NotConnected(_) | PeerError::Refused { .. } | PeerError::Unknown(_)) => {

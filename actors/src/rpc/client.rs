@@ -61,7 +61,7 @@ impl Inner {
         if let Err(why) = self.require::<R>() {
             return Ok(Err(why));
         }
-        let response = self.peers.call(node, &request.into_request(), timeout);
+        let response = self.call_peer(node, &request.into_request(), timeout);
         Ok(response.await?.into_reply::<R>())
     }
 

@@ -9,6 +9,7 @@
 //! Send it with `call` (to one shard owner), `scatter` or `gather` (to all shard owners), or `call_node`.
 
 pub(crate) mod client;
+mod context;
 mod device_view;
 pub(crate) mod macros;
 pub(crate) mod pagination;
@@ -17,7 +18,7 @@ pub(crate) mod route;
 mod scatter_gather;
 pub(crate) mod server;
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
@@ -151,6 +152,12 @@ pub struct RequestId {
     pub boot: u64,
     /// Increases with each command within a boot.
     pub number: u64,
+}
+
+impl fmt::Display for RequestId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}-{}", self.gateway.0, self.boot, self.number)
+    }
 }
 
 /// One attempt of a mutating command.

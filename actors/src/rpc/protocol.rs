@@ -12,7 +12,7 @@ use umbel_core::{
 };
 use umbel_storage::nodes::Owner;
 
-use super::macros::requests;
+use super::{context::WithContext, macros::requests};
 use crate::{
     alerts::rpc::{AlertRequest, AlertResponse},
     audit::rpc::{AppendAudit, ListAudit, WithdrawAudit},
@@ -85,6 +85,7 @@ requests! {
         Digest(Box<CompareDigest>) since V0_2 as "summary",
         Sorted(Box<ListSortedDevices>) since V0_3 as "sorted",
         WithdrawAudit(WithdrawAudit) since V0_3 as "withdraw_audit",
+        WithContext(Box<WithContext>) since V0_4 as "with_context",
     }
 }
 

@@ -215,7 +215,7 @@ impl Inner {
     ) -> Result<FleetResponse, PeerError> {
         let left = deadline.saturating_duration_since(Instant::now());
         if let Route::Remote(owner) = way {
-            let mut response = self.peers.call(owner.node, request, left);
+            let mut response = self.call_peer(owner.node, request, left);
             if left <= self.timing.deadline {
                 return response.await;
             }

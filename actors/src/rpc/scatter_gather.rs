@@ -39,7 +39,7 @@ impl Inner {
                             (shards, Ok(response))
                         });
                     } else {
-                        let told = self.peers.call(node, &request, within);
+                        let told = self.call_peer(node, &request, within);
                         asked.spawn(async move { (shards, told.await) });
                     }
                 }

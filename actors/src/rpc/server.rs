@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use tracing::{Instrument as _, debug};
 use umbel_core::{
     ids::{ClientId, NodeId},
     overload::Load,
 };
 
-use super::{FleetRequest, FleetResponse, Rpc as _, Target};
+use super::{FleetRequest, FleetResponse, Rpc as _, Target, context::rpc_span};
 use crate::{
-    certificates::rpc::CertificateRequest, fleet::LocalFleet, model::Refused, ports::BoxFuture,
-    shard::Shard,
+    caller::LOG_TARGET, certificates::rpc::CertificateRequest, fleet::LocalFleet, model::Refused,
+    ports::BoxFuture, shard::Shard,
 };
 
 /// Time that a request waits for a newly acquired shard to load, after which the caller retries.
@@ -27,7 +28,8 @@ pub(crate) fn serve(
     from: NodeId,
     request: FleetRequest,
 ) -> BoxFuture<'_, FleetResponse> {
-    Box::pin(async move {
+    let span = rpc_span(&request);
+    let response = Box::pin(async move {
         let shard = request.target().shard(fleet);
         let readiness = match shard {
             Some(shard) => ready(shard, &request).await,
@@ -45,7 +47,12 @@ pub(crate) fn serve(
             },
             Err(why) => FleetResponse::Refused(why),
         }
-    })
+    });
+    if span.is_none() {
+        return response;
+    }
+    span.in_scope(|| debug!(target: LOG_TARGET, gateway = from.0, "serving the request"));
+    Box::pin(response.instrument(span))
 }
 
 /// Other gateways do not know that this node is short of memory. Local requests were admitted by

@@ -9,6 +9,7 @@ use parking_lot::MutexGuard;
 use ractor::ActorId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tracing::debug_span;
 use umbel_core::{ids::ClientId, time::Tick};
 
 use super::{
@@ -171,6 +172,8 @@ impl Shard {
                 reply,
                 asked: Instant::now(),
                 start_deadline: caller::start_deadline().filter(|_| is_request),
+                is_trusted: caller::is_trusted(),
+                span: debug_span!(target: caller::LOG_TARGET, "command", device = %id, ?kind),
             };
             let sent = match gate.awake.as_mut().map(|awake| &mut awake.worker) {
                 Some(Worker::Actor(actor)) => actor.send_message(command),
@@ -179,11 +182,8 @@ impl Shard {
                     Ok(())
                 },
                 Some(Worker::Task(_)) | None => {
-                    drop(tokio::spawn(one_shot::run(
-                        Arc::clone(self),
-                        Arc::clone(&slot),
-                        command,
-                    )));
+                    let task = one_shot::run(Arc::clone(self), Arc::clone(&slot), command);
+                    drop(tokio::spawn(task));
                     Ok(())
                 },
             };

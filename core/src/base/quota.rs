@@ -1,5 +1,7 @@
 //! The quotas that keep one device or caller from using up a shared resource.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 /// A quota of the `[quotas]` section.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quota {
@@ -73,6 +75,27 @@ impl Quota {
         };
         let key = self.key();
         format!("{holder} has reached `quotas.{key}` ({limit}): {advice}, or raise the quota")
+    }
+}
+
+/// Multiplies a trusted caller's quota on a resource that has no total limit.
+pub const TRUSTED_FACTOR: usize = 10;
+
+/// The publisher of the retained messages that trusted callers send over HTTP. It takes their
+/// raised quota to the node that owns the topic. Real client IDs cannot start with `$`.
+pub const TRUSTED_PUBLISHER: &str = "$http-trusted";
+
+/// The names of the callers or clients to which the operator gives raised quotas.
+#[derive(Clone, Debug, Default)]
+pub struct TrustedNames(Arc<BTreeSet<String>>);
+
+impl TrustedNames {
+    pub fn new(names: &[String]) -> Self {
+        Self(Arc::new(names.iter().cloned().collect()))
+    }
+
+    pub fn contains(&self, name: &str) -> bool {
+        self.0.contains(name)
     }
 }
 

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Semaphore;
 use umbel_actors::LoadShedder;
+use umbel_core::quota::TrustedNames;
 
 /// Maximum page size of the API.
 pub const PAGE_MAX: usize = 1000;
@@ -58,6 +59,8 @@ pub struct Limits {
     pub streams_max: usize,
     /// The share of one caller, and the reserves.
     pub quotas: Quotas,
+    /// Callers that have the raised quotas of administrators.
+    pub trusted_callers: TrustedNames,
     /// Rejects requests near the node's memory limit.
     pub shedder: LoadShedder,
     /// Timeout for the TLS handshake, and then for each request's headers.
@@ -85,6 +88,7 @@ impl Default for Limits {
             requests_max: 256,
             streams_max: 128,
             quotas: Quotas::default(),
+            trusted_callers: TrustedNames::default(),
             shedder: LoadShedder::default(),
             header_timeout: Duration::from_secs(20),
             body_timeout: Duration::from_secs(10),

@@ -183,6 +183,7 @@ fn connection_limits(
         spare_descriptors: mqtt.connection_permits(),
         borrowed_descriptors_max: config.mqtt.half_open_max.min(connections.mqtt / 4),
         quotas: config.quotas.http,
+        trusted_callers: config.quotas.trusted_callers.clone(),
         shedder: services.broker.shedder().clone(),
         faces_prefix: config.events.path_prefix.clone(),
         ..limits

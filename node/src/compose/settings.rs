@@ -166,6 +166,7 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
         awake_max: config.actors.awake_max,
         events: config.events.limits,
         named_shadows_max: config.quotas.named_shadows,
+        trusted_clients: config.quotas.trusted_clients.clone(),
         audit_kept: config.audit.keep,
         rules,
         ..defaults
@@ -196,6 +197,7 @@ pub(super) fn broker(config: &Config) -> broker::Config {
         retained_messages_per_client: config.quotas.retained_messages,
         delta_on_subscribe: config.shadows.delta_on_subscribe,
         retained_bytes_per_client: config.quotas.retained_bytes,
+        trusted_clients: config.quotas.trusted_clients.clone(),
         ..Default::default()
     }
 }

@@ -1,7 +1,10 @@
 //! `[quotas]`: the share of each shared resource that one device or caller can use.
 
 use serde::{Deserialize, Serialize};
-use umbel_core::{events, quota::Quota};
+use umbel_core::{
+    events,
+    quota::{Quota, TrustedNames},
+};
 use umbel_http::limits;
 
 use super::{
@@ -48,11 +51,15 @@ section!(
         reserved_requests: usize = http().reserved_requests,
         /// Additional event streams and exports of each listener that only administrators can use.
         reserved_streams: usize = http().reserved_streams,
+        /// HTTP callers that get the raised quotas of administrators: `["anna", "token:backend", "device:gate-1", "192.0.2.7"]`.
+        trusted_callers: Vec<String> = Vec::new(),
+        /// MQTT client IDs that get raised quotas on retained messages and named shadows.
+        trusted_clients: Vec<String> = Vec::new(),
     }
 );
 
 /// The validated section. The quotas on events and media are part of [`super::DeviceEvents`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct ResolvedQuotas {
     /// The quotas of each HTTP listener.
     pub http: limits::Quotas,
@@ -62,6 +69,10 @@ pub struct ResolvedQuotas {
     pub retained_bytes: u64,
     /// Named shadows of one device.
     pub named_shadows: usize,
+    /// HTTP callers with raised quotas.
+    pub trusted_callers: TrustedNames,
+    /// MQTT client IDs with raised quotas.
+    pub trusted_clients: TrustedNames,
 }
 
 pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
@@ -86,6 +97,8 @@ pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
         retained_messages: checked(Quota::RetainedMessages, messages)?,
         retained_bytes: checked(Quota::RetainedBytes, bytes)?,
         named_shadows: checked(Quota::NamedShadows, quotas.named_shadows_per_device as u64)?,
+        trusted_callers: TrustedNames::new(&quotas.trusted_callers),
+        trusted_clients: TrustedNames::new(&quotas.trusted_clients),
     })
 }
 

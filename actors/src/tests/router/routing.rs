@@ -18,7 +18,9 @@ use super::{
     super::{client, connect_request, count, device, eventually, request, version, will},
     net::{SHARDS, TestCluster, shard},
 };
-use crate::{EditError, Filter, Refused, bookkeeping::deduplication::WINDOW};
+use crate::{
+    EditError, Filter, Refused, bookkeeping::deduplication::WINDOW, caller::RequestContext,
+};
 
 async fn update(net: &TestCluster, node: u64, id: &str) -> Result<Reply, Refused> {
     let body = r#"{"state":{"desired":{"a":1}},"clientToken":"t"}"#;
@@ -83,6 +85,24 @@ async fn the_owner_records_client_errors_from_other_nodes() {
     net.node(1).nodes.set_oldest_release(Release::FIRST);
     refused("again");
     assert_eq!(net.rpc_count("failed"), 1);
+}
+
+#[tokio::test]
+async fn the_request_context_is_sent_only_when_all_nodes_support_it() {
+    let net = TestCluster::new(2).await;
+    for (release, is_trusted, sent) in [
+        (Release::V0_3, true, 0),
+        (Release::V0_4, false, 0),
+        (Release::V0_4, true, 1),
+    ] {
+        net.node(1).nodes.set_oldest_release(release);
+        let context = RequestContext {
+            id: None,
+            is_trusted,
+        };
+        context.scope(update(&net, 1, "d")).await.expect("served");
+        assert_eq!(net.rpc_count("with_context"), sent);
+    }
 }
 
 #[tokio::test]

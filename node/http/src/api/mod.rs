@@ -118,10 +118,11 @@ pub fn router(
         is_secure: guard.role() == ListenerRole::SecureApi,
         refusals: Arc::new(RateLimiter::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
         summaries: Arc::default(),
-        large: events::large_body::Budget::new(limits.quotas.upload_buffer),
+        large: events::large_body::Budget::new(limits),
         rollouts: Arc::default(),
         streams: Arc::new(Pool::new(
-            Shares::new(Quota::Streams, limits.quotas.streams),
+            Shares::new(Quota::Streams, limits.quotas.streams)
+                .trusting(&limits.trusted_callers, limits.streams_max),
             (limits.streams_max, limits.quotas.reserved_streams),
             "too many event streams and exports",
         )),

@@ -27,10 +27,12 @@ use axum::{
 };
 use futures_util::FutureExt;
 use tokio::sync::{Semaphore, watch};
+use tracing::Instrument as _;
+use umbel_actors::caller::RequestContext;
 use umbel_core::{
     audit::{AuditCredential, AuditId, Entry},
     ids::ShardId,
-    quota::Quota,
+    quota::{Quota, TrustedNames},
 };
 use umbel_services::{
     Services,
@@ -59,6 +61,7 @@ pub(crate) struct Audit {
     changes: Arc<Semaphore>,
     /// Bytes of entries by caller.
     rate: ByteRate,
+    trusted_callers: TrustedNames,
 }
 
 impl Audit {
@@ -77,12 +80,20 @@ impl Audit {
         Arc::new(Self {
             journal: AuditWriter::start(services, stop),
             changes: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
+            trusted_callers: limits.trusted_callers.clone(),
             rate: ByteRate::new(
                 Quota::AuditBytes,
                 limits.quotas.audit_bytes_per_hour,
                 Duration::from_hours(1),
             ),
         })
+    }
+
+    /// A local caller has no quota of its own, but the quotas on stored data apply to its writes.
+    fn is_trusted(&self, principal: &Principal) -> bool {
+        let is_local = principal.by == access::AuthMethod::Local;
+        Requester::for_principal(principal).is_trusted(&self.trusted_callers)
+            || (is_local && self.trusted_callers.contains(&principal.name))
     }
 
     /// Returns the caller that an entry is charged to; administrators have no quota. A caller above the quota cannot make changes:
@@ -128,9 +139,25 @@ impl Audit {
     }
 }
 
-/// Runs a request, and responds after its audit entry is written or queued.
+/// Runs an authenticated request with its caller's quotas, and responds after its audit entry is written or queued.
 pub(crate) async fn record(
     State(audit): State<Arc<Audit>>,
+    segments: Result<RawPathParams, RawPathParamsRejection>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let principal = request.extensions().get();
+    let context = RequestContext {
+        is_trusted: principal.is_some_and(|principal| audit.is_trusted(principal)),
+        ..RequestContext::current()
+    };
+    context
+        .scope(run_audited(audit, segments, request, next))
+        .await
+}
+
+async fn run_audited(
+    audit: Arc<Audit>,
     segments: Result<RawPathParams, RawPathParamsRejection>,
     mut request: Request,
     next: Next,
@@ -152,8 +179,7 @@ pub(crate) async fn record(
     let before = act
         .resource(None)
         .and_then(|(kind, name)| resource::snapshot(audit.journal.services(), kind, name));
-    // Spawn a task, so that a client disconnect cannot leave a change unaudited.
-    let answered = tokio::spawn(async move {
+    let change = async move {
         let _held = (permit, share);
         let mut answer = AssertUnwindSafe(next.run(request)).catch_unwind().await;
         if let Ok(response) = &mut answer
@@ -197,8 +223,9 @@ pub(crate) async fn record(
         let provisional = provisional.and_then(|one| one.stored());
         Box::pin(audit.finish(outcome, entry, provisional, payer.as_deref())).await;
         answer
-    });
-    match answered.await {
+    };
+    // Spawn a task, so that a client disconnect cannot leave a change unaudited.
+    match tokio::spawn(RequestContext::current().scope(change).in_current_span()).await {
         Ok(Ok(response)) => Ok(response),
         // The outer middleware counts the panic.
         Ok(Err(panic)) => resume_unwind(panic),

@@ -22,6 +22,8 @@ const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(4);
 struct Entry {
     has_request: bool,
     caller: Arc<str>,
+    /// The caller may keep all connections of the listener.
+    is_trusted: bool,
     since: Instant,
     /// When the last response began. `None` before that, and while a handler runs or streams.
     idle_since: Option<Instant>,
@@ -54,6 +56,7 @@ impl ConnectionTable {
         let signals = Arc::default();
         let entry = Entry {
             caller: address.into(),
+            is_trusted: false,
             since: Instant::now(),
             has_request: false,
             idle_since: None,
@@ -126,16 +129,19 @@ impl ConnectionTable {
             *counts.entry(&entry.caller).or_default() += 1;
         }
         let is_over = |entry: &Entry| counts.get(&*entry.caller).is_some_and(|n| *n > quota);
-        let oldest = all.iter().find(|(_, entry)| is_over(entry));
+        let oldest = all
+            .iter()
+            .find(|(_, entry)| !entry.is_trusted && is_over(entry));
         oldest.map(|(number, entry)| (*number, entry.since))
     }
 }
 
 impl ConnectionHandle {
     /// Counts the connection for this caller from now on.
-    pub(crate) fn assign(&self, caller: &Arc<str>) {
+    pub(crate) fn assign(&self, caller: &Arc<str>, is_trusted: bool) {
         if let Some(entry) = self.0.seats.0.lock().get_mut(&self.0.number) {
             entry.caller = Arc::clone(caller);
+            entry.is_trusted = is_trusted;
         }
     }
 
@@ -184,7 +190,7 @@ mod tests {
     async fn only_a_caller_above_the_quota_loses_a_connection() {
         let seats = ConnectionTable::default();
         let all = [0, 1, 2, 3].map(|number| seats.add(number, "address"));
-        all[0].assign(&"anna".into());
+        all[0].assign(&"anna".into(), false);
         let began = Instant::now();
         assert!(seats.evict(2).await && !seats.evict(2).await);
         assert!(began.elapsed() >= AGE_MIN, "time for a handshake");

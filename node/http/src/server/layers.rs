@@ -17,13 +17,15 @@ use std::{
 use axum::{
     Router,
     body::Body,
-    extract::{DefaultBodyLimit, Request, State},
+    extract::{DefaultBodyLimit, MatchedPath, Request, State},
     http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse, Response},
 };
 use futures_util::FutureExt;
 use tokio::time::{Instant, timeout};
+use tracing::{Instrument as _, debug, debug_span};
+use umbel_actors::caller::{LOG_TARGET, RequestContext};
 use umbel_core::{overload::Cause, quota::Quota};
 use umbel_services::access::{Pool, Requester, Share, Shares};
 
@@ -76,7 +78,8 @@ pub(crate) fn with_middleware(
 ) -> Router {
     let pool = |exhausted| {
         Pool::new(
-            Shares::new(Quota::Requests, limits.quotas.requests),
+            Shares::new(Quota::Requests, limits.quotas.requests)
+                .trusting(&limits.trusted_callers, limits.requests_max),
             (limits.requests_max, limits.quotas.reserved_requests),
             exhausted,
         )
@@ -119,14 +122,26 @@ async fn handle_request(
     let dialect = request.extensions().get::<Dialect>().copied();
     request.extensions_mut().insert(RequestId(Arc::clone(&id)));
     edge.policies.attach(&mut request);
-    let answer = match Box::pin(edge.respond(request, next, &id)).await {
+
+    // The path can contain a person ID or a signature, so the span has only the route.
+    let route = request.extensions().get().map(MatchedPath::as_str);
+    let span = debug_span!(target: LOG_TARGET, "http", request = &*id, method = %asked, route);
+    let context = RequestContext {
+        id: (!span.is_disabled()).then(|| Arc::clone(&id)),
+        is_trusted: false,
+    };
+    let responding = context.scope(Box::pin(edge.respond(request, next, &id)));
+    let answer = match responding.instrument(span.clone()).await {
         Ok(response) => response,
         Err(problem) => problem.into_response(),
     };
     // No Strict-Transport-Security: it would apply to every port of the host, including listeners
     // without TLS.
     let response = edge.finish(problem::add_retry_hint(answer, &asked), &id, dialect);
-    count_request(edge.role, &asked, response.status());
+
+    let status = response.status();
+    span.in_scope(|| debug!(target: LOG_TARGET, status = status.as_u16(), "request completed"));
+    count_request(edge.role, &asked, status);
     metrics::histogram!(names::REQUEST_SECONDS, "listener" => edge.role.label())
         .record(started.elapsed().as_secs_f64());
     response
@@ -248,7 +263,7 @@ impl MiddlewareState {
         }
         if let (Some(seat), Some(name)) = (parts.extensions.get::<ConnectionHandle>(), &caller.name)
         {
-            seat.assign(name);
+            seat.assign(name, caller.is_trusted(&self.limits.trusted_callers));
         }
         let share = self.slots.shares.wait(caller).await?;
         // A change that outlives its connection keeps the share.

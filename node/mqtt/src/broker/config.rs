@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use umbel_actors::LoadShedder;
-use umbel_core::{message::Qos, timeouts::TimeoutScale, topic};
+use umbel_core::{message::Qos, quota::TrustedNames, timeouts::TimeoutScale, topic};
 
 use super::delivery::QueueLimits;
 
@@ -44,6 +44,8 @@ pub struct Config {
     pub retained_bytes_max: u64,
     pub retained_messages_per_client: usize,
     pub retained_bytes_per_client: u64,
+    /// MQTT client IDs with raised quotas.
+    pub trusted_clients: TrustedNames,
     /// Prefix of the Response Information, followed by the client ID. `None` disables it.
     pub response_prefix: Option<String>,
     /// Whether `$aws/events/subscriptions/…` are published.
@@ -82,6 +84,7 @@ impl Default for Config {
             retained_bytes_max: 256 * 1024 * 1024,
             retained_messages_per_client: 250_000,
             retained_bytes_per_client: 64 * 1024 * 1024,
+            trusted_clients: TrustedNames::default(),
             response_prefix: Some("umbel/responses".to_owned()),
             subscription_events: true,
             delta_on_subscribe: false,

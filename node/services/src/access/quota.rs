@@ -11,11 +11,11 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout},
 };
-use umbel_actors::metrics::quota_exceeded;
+use umbel_actors::{caller, metrics::quota_exceeded};
 use umbel_core::{
     access::{AccessScope, Area, Verb},
     catalog,
-    quota::Quota,
+    quota::{Quota, TRUSTED_FACTOR, TrustedNames},
 };
 
 use super::{
@@ -67,6 +67,12 @@ impl Requester {
     pub fn is_administrator(&self) -> bool {
         self.reserve == Reserve::Administrators
     }
+
+    /// Whether the caller has raised quotas. The operator names an unauthenticated caller by its address.
+    pub fn is_trusted(&self, trusted: &TrustedNames) -> bool {
+        let is_listed = |name: &str| trusted.contains(name.strip_prefix("client ").unwrap_or(name));
+        self.is_administrator() || self.name.as_deref().is_some_and(is_listed)
+    }
 }
 
 /// Counts a rejection, and returns its error.
@@ -80,6 +86,8 @@ fn exceeded(quota: Quota, holder: &str, limit: u64) -> ServiceError {
 pub struct Shares {
     quota: Quota,
     limit: usize,
+    trusted: TrustedNames,
+    trusted_limit: usize,
     /// Permits keep a semaphore alive.
     callers: Mutex<HashMap<Arc<str>, Weak<Semaphore>>>,
 }
@@ -95,7 +103,19 @@ impl Shares {
         Self {
             quota,
             limit: limit.min(Semaphore::MAX_PERMITS),
+            trusted: TrustedNames::default(),
+            trusted_limit: 0,
             callers: Mutex::default(),
+        }
+    }
+
+    /// Raises the limit for administrators and the named callers.
+    #[must_use]
+    pub fn trusting(self, names: &TrustedNames, limit: usize) -> Self {
+        Self {
+            trusted: names.clone(),
+            trusted_limit: limit.min(Semaphore::MAX_PERMITS),
+            ..self
         }
     }
 
@@ -104,8 +124,9 @@ impl Shares {
         let Some(name) = &caller.name else {
             return Ok(Share::default());
         };
-        let permit = self.semaphore(name).try_acquire_many_owned(amount);
-        self.granted(name, permit.ok())
+        let limit = self.limit_of(caller);
+        let permit = self.semaphore(name, limit).try_acquire_many_owned(amount);
+        self.granted(name, limit, permit.ok())
     }
 
     /// Takes one unit, and waits for it for a few seconds.
@@ -113,22 +134,32 @@ impl Shares {
         let Some(name) = &caller.name else {
             return Ok(Share::default());
         };
-        let permit = timeout(QUEUE_TIMEOUT, self.semaphore(name).acquire_owned()).await;
-        self.granted(name, permit.ok().and_then(Result::ok))
+        let limit = self.limit_of(caller);
+        let permit = timeout(QUEUE_TIMEOUT, self.semaphore(name, limit).acquire_owned()).await;
+        self.granted(name, limit, permit.ok().and_then(Result::ok))
+    }
+
+    fn limit_of(&self, caller: &Requester) -> usize {
+        if caller.is_trusted(&self.trusted) {
+            self.limit.max(self.trusted_limit)
+        } else {
+            self.limit
+        }
     }
 
     fn granted(
         &self,
         name: &str,
+        limit: usize,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Result<Share, ServiceError> {
-        let permit = permit.ok_or_else(|| exceeded(self.quota, name, self.limit as u64))?;
+        let permit = permit.ok_or_else(|| exceeded(self.quota, name, limit as u64))?;
         Ok(Share {
             _permit: Some(Arc::new(permit)),
         })
     }
 
-    fn semaphore(&self, name: &Arc<str>) -> Arc<Semaphore> {
+    fn semaphore(&self, name: &Arc<str>, limit: usize) -> Arc<Semaphore> {
         let mut callers = self.callers.lock();
         if let Some(semaphore) = callers.get(name).and_then(Weak::upgrade) {
             return semaphore;
@@ -136,7 +167,7 @@ impl Shares {
         if callers.len() >= PRUNE_AT {
             callers.retain(|_, semaphore| semaphore.strong_count() > 0);
         }
-        let semaphore = Arc::new(Semaphore::new(self.limit));
+        let semaphore = Arc::new(Semaphore::new(limit));
         callers.insert(Arc::clone(name), Arc::downgrade(&semaphore));
         semaphore
     }
@@ -225,7 +256,13 @@ impl ByteRate {
         }
     }
 
+    /// Charges a write of the current request. That of a trusted caller counts only in part.
     pub fn charge(&self, holder: &str, bytes: usize) {
+        let bytes = if caller::is_trusted() {
+            bytes.div_ceil(TRUSTED_FACTOR)
+        } else {
+            bytes
+        };
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         self.rates.charge(holder, bytes, Instant::now());
     }

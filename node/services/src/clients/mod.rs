@@ -8,10 +8,11 @@ pub(crate) mod rpc;
 use std::sync::Arc;
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use umbel_actors::{DeviceView, FleetRouter, Refused, ports::BoxFuture};
+use umbel_actors::{DeviceView, FleetRouter, Refused, caller, ports::BoxFuture};
 use umbel_core::{
     ids::{ClientId, ShardId},
     message::Message,
+    quota::TRUSTED_PUBLISHER,
     streams::Author,
 };
 use umbel_mqtt::broker::{
@@ -96,9 +97,8 @@ impl ClientService {
 
     /// Publishes as an MQTT client would, shadow topics included. Resolves like a PUBACK.
     pub fn publish(&self, mut message: Message) -> BoxFuture<'_, Result<(), PublishError>> {
-        message
-            .publisher
-            .get_or_insert_with(|| self.publisher.clone());
+        let publisher = self.publisher_of(&message);
+        message.publisher.get_or_insert(publisher);
         self.broker.publish_external(message).boxed()
     }
 
@@ -108,12 +108,20 @@ impl ClientService {
         mut message: Message,
         caller: &'a PolicyCaller,
     ) -> BoxFuture<'a, Result<(), PublishError>> {
-        message.publisher = Some(self.publisher.clone());
+        message.publisher = Some(self.publisher_of(&message));
         let author = match &caller.device {
             Some(device) => Author::Device(device, &caller.policy),
             None => Author::Client(&caller.policy),
         };
         self.broker.publish_as(message, author).boxed()
+    }
+
+    fn publisher_of(&self, message: &Message) -> ClientId {
+        if message.retain && caller::is_trusted() {
+            ClientId::parse(TRUSTED_PUBLISHER).expect("the publisher name is a valid client ID")
+        } else {
+            self.publisher.clone()
+        }
     }
 
     /// Hands a message to one client, subscribed or not; `false` if it is not connected.

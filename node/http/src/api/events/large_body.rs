@@ -17,7 +17,10 @@ use umbel_core::{
 use umbel_media::MediaError;
 use umbel_services::access::{Permit, Pool, Principal, Requester, Shares};
 
-use crate::problem::{Kind, Problem};
+use crate::{
+    limits::Limits,
+    problem::{Kind, Problem},
+};
 
 /// Total body bytes that one listener buffers. Parsing needs about as much again.
 const HELD_BYTES_MAX: usize = 96 << 20;
@@ -44,9 +47,9 @@ fn too_large(max: u64) -> Problem {
 }
 
 impl Budget {
-    /// A budget of which one caller can hold `per_caller` bytes.
-    pub(crate) fn new(per_caller: usize) -> Self {
-        let shares = Shares::new(Quota::UploadBuffer, per_caller);
+    pub(crate) fn new(limits: &Limits) -> Self {
+        let shares = Shares::new(Quota::UploadBuffer, limits.quotas.upload_buffer)
+            .trusting(&limits.trusted_callers, HELD_BYTES_MAX);
         let pool = Pool::new(shares, (HELD_BYTES_MAX, 0), "too many uploads at once");
         Self(Arc::new(pool))
     }

@@ -62,6 +62,7 @@ impl Routing {
                 messages: common.config.retained_messages_per_client,
                 bytes: common.config.retained_bytes_per_client,
             },
+            trusted: common.config.trusted_clients.clone(),
         };
         Arc::new_cyclic(|this| Self {
             retained: retained::RetainedStore::new(

@@ -11,13 +11,14 @@ use tokio::time::Instant;
 use umbel_core::{
     ids::{ClientId, ShardId},
     message::Message,
+    quota::TrustedNames,
     time::Timestamp,
     topic::{Filter, RetainedIndex, ScanLimit},
 };
 use umbel_storage::{Ledger, ProposeError, Receipt, Table, Write};
 
 use super::{
-    retained_quota::{Amount, RetainQuotaError, Usage, holder},
+    retained_quota::{Amount, RetainQuotaError, Usage, holder, is_trusted},
     writers::Writers,
 };
 use crate::broker::{delivery::cost, lifetime::Moment, rows};
@@ -69,10 +70,12 @@ struct Inner {
 }
 
 /// Bounds on the retained messages of this node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Quota {
     pub(crate) node: Amount,
     pub(crate) client: Amount,
+    /// Clients that only the node's bounds limit.
+    pub(crate) trusted: TrustedNames,
 }
 
 pub(crate) struct RetainedStore {
@@ -351,7 +354,8 @@ impl RetainedStore {
         if count > self.quota.node.messages || total > self.quota.node.bytes {
             return Err(RetainQuotaError::Node);
         }
-        let Some(holder) = holder(message) else {
+        let Some(holder) = holder(message).filter(|_| !is_trusted(message, &self.quota.trusted))
+        else {
             return Ok(());
         };
         let own = before.filter(|entry| entry.holder.as_ref() == Some(&holder));

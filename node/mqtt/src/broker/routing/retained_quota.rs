@@ -2,7 +2,12 @@
 
 use std::collections::HashMap;
 
-use umbel_core::{ids::ClientId, message::Message, quota::Quota, topic::device_scope};
+use umbel_core::{
+    ids::ClientId,
+    message::Message,
+    quota::{Quota, TRUSTED_PUBLISHER, TrustedNames},
+    topic::device_scope,
+};
 
 /// The reason why a retained message was not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,7 +25,7 @@ pub(crate) struct Amount {
     pub(crate) bytes: u64,
 }
 
-/// The client whose quota a retained message uses: its publisher. All HTTP callers publish under one reserved ID, so their
+/// The client whose quota a retained message uses: its publisher. HTTP callers publish under a reserved ID, so their
 /// messages count for the device that owns the topic, if there is one.
 pub(super) fn holder(message: &Message) -> Option<ClientId> {
     match &message.publisher {
@@ -29,6 +34,11 @@ pub(super) fn holder(message: &Message) -> Option<ClientId> {
             .map(ClientId::from)
             .or_else(|| server.clone()),
     }
+}
+
+pub(super) fn is_trusted(message: &Message, trusted: &TrustedNames) -> bool {
+    let publisher = message.publisher.as_ref().map(ClientId::as_str);
+    publisher.is_some_and(|client| client == TRUSTED_PUBLISHER || trusted.contains(client))
 }
 
 /// Usage by holder. Holders without messages have no entry.
