@@ -148,16 +148,12 @@ impl LocalFleet {
         let client = ClientId::from(device.clone());
         let shard = self.shard(&client);
         let key = key_of(&client, id);
-        let term = shard.term()?;
+        let mut writer = shard.certificates.lock(shard).await?;
         if shard.rows().get(Table::CertificateOf, &key)?.is_some() {
-            return shard.ensure_term(term);
+            return writer.ensure_term();
         }
         let row = Write::put(Table::CertificateOf, key, vec![ASSIGNED]);
-        self.common
-            .ledger
-            .propose(shard.id, term, vec![row])
-            .await?;
-        Ok(())
+        writer.commit(vec![row]).await
     }
 
     pub(super) async fn unassign(
@@ -172,8 +168,8 @@ impl LocalFleet {
             let owned = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
             let rows = keys.into_iter();
             let rows = rows.map(|(_, key)| Write::delete(Table::CertificateOf, key));
-            let (rows, term) = (rows.collect(), owned.term()?);
-            self.common.ledger.propose(shard, term, rows).await?;
+            let rows = rows.collect();
+            owned.certificates.lock(&owned).await?.commit(rows).await?;
         }
         Ok(())
     }
