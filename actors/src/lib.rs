@@ -46,6 +46,7 @@ mod overload;
 pub mod ports;
 mod profiles;
 mod records;
+mod resend;
 pub mod rollouts;
 mod router;
 pub mod rpc;
@@ -92,6 +93,7 @@ pub use model::{
 };
 pub use overload::{LoadShedder, OverloadEpisode};
 pub use profiles::Committed;
+pub use resend::rpc::Missed;
 pub use rollouts::client::{Executions, RolloutProgress};
 pub use router::{FleetRouter, Superseded, Timing};
 pub use search::{query::PAGE_MAX, rpc::SortedPage};

@@ -14,6 +14,7 @@ use umbel_storage::PeerError;
 
 use crate::{
     feed::FleetEventKind,
+    resend::rpc::Missed,
     rpc::{FleetRequest, FleetResponse},
 };
 
@@ -120,6 +121,13 @@ pub trait Outbox: Send + Sync + 'static {
         let _ = epoch;
         self.publish(will)
     }
+
+    /// Delivers a message only to the device that its topic belongs to. Other subscribers, rules and
+    /// sinks do not get it.
+    fn resend(&self, _message: Message) {}
+
+    /// Requests a resend for the time when the device is connected and its queue has room.
+    fn schedule_resend(&self, _device: DeviceId, _missed: Missed) {}
 
     /// Closes the client's connections up to this epoch. `gateway` is the node that holds them,
     /// where 0 means unknown and selects this node. Best effort: a gateway that misses the message

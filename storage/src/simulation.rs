@@ -24,6 +24,8 @@ pub enum Bug {
     NoLeaseCheck,
     /// A replica acknowledges an append from the leader of an earlier term.
     NoTermFence,
+    /// An actor writes on the basis of what it read in an earlier term.
+    StaleCache,
     /// A retried request is applied again.
     NoDeduplication,
     /// A write is acknowledged before a quorum has it.
@@ -44,6 +46,8 @@ pub enum Bug {
     NoEviction,
     /// A shard's write queue has no limit.
     UnboundedQueue,
+    /// The broker does not resend what a device has missed.
+    NoResend,
 }
 
 impl Bug {

@@ -7,6 +7,7 @@ use umbel_core::{
     ids::Term,
     shadow::{Shadow, ShadowKind},
 };
+use umbel_storage::simulation::Bug;
 
 use super::shadow_quota::NamedShadows;
 use crate::{
@@ -40,7 +41,7 @@ impl DeviceCache {
 
     /// Clears the cache if the term has changed.
     pub(super) fn enter(&mut self, term: Term) {
-        if self.term != Some(term) {
+        if self.term != Some(term) && !Bug::StaleCache.is_planted() {
             *self = Self {
                 term: Some(term),
                 ..Self::default()

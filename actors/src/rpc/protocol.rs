@@ -35,6 +35,7 @@ use crate::{
         ConfigurationProgress, Counts, DeviceView, EditError, EntryPage, NamedPage, Page,
         Quarantined, Refused,
     },
+    resend::rpc::Resend,
     responses,
     rollouts::rpc::{RolloutRequest, RolloutResponse},
     search::rpc::{
@@ -86,6 +87,7 @@ requests! {
         Sorted(Box<ListSortedDevices>) since V0_3 as "sorted",
         WithdrawAudit(WithdrawAudit) since V0_3 as "withdraw_audit",
         WithContext(Box<WithContext>) since V0_4 as "with_context",
+        Resend(Resend) since V0_4 as "resend",
     }
 }
 

@@ -15,6 +15,7 @@ use super::{
     slot::{GateMode, Slot},
 };
 use crate::{
+    Missed,
     bookkeeping::{restart_policy::Directive, timers::Alarm},
     feed::FleetEventKind,
 };
@@ -80,6 +81,10 @@ pub(crate) fn restart_or_quarantine(shard: &Arc<Shard>, slot: &Arc<Slot>, messag
         Directive::RestartAfter(rest) => {
             warn!(device = %slot.id(), shard = %shard.id, error = message, ?rest, "device actor failed");
             shard.set_alarm(slot.id(), rest, Alarm::Restart);
+            // The actor may have failed between a commit and its delta.
+            if let Some(device) = slot.id().as_device() {
+                common.outbox.schedule_resend(device, Missed::AllDeltas);
+            }
         },
         Directive::Quarantine => {
             error!(device = %slot.id(), shard = %shard.id, error = message, "device quarantined");

@@ -6,6 +6,7 @@ use tokio::task::JoinError;
 use umbel_actors::{
     FleetRouter, GatewayTasks, LocalFleet, Running, StartError, Timing,
     ports::{self, Clock, Outbox},
+    tasks::TaskHandle,
 };
 use umbel_cluster::link::Transport;
 use umbel_mqtt::broker::{self, Broker, peers};
@@ -26,6 +27,7 @@ pub struct Engine {
     /// `None` on a standalone node.
     transport: Option<Arc<dyn Transport>>,
     gateway: GatewayTasks,
+    delta_scan: TaskHandle,
     actors: Running,
 }
 
@@ -63,6 +65,7 @@ impl Engine {
             Arc::clone(clock),
         )
         .await?;
+        let delta_scan = fleet.spawn_delta_scan();
         let (router, gateway) = FleetRouter::start(fleet, fleets, timing);
         let router = Arc::new(router);
         broker.attach(Arc::new(Arc::downgrade(&router)));
@@ -71,6 +74,7 @@ impl Engine {
             router,
             transport,
             gateway,
+            delta_scan,
             actors,
         })
     }
@@ -107,6 +111,7 @@ impl Engine {
 
     /// Finishes in-flight work and stops.
     pub async fn stop(self, timeout: Duration) {
+        self.delta_scan.shutdown().await;
         self.gateway.shutdown().await;
         self.actors.shutdown(timeout).await;
     }

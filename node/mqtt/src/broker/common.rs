@@ -20,6 +20,7 @@ use super::{
     peers::Peers,
     provisioning::Provisioning,
     reject::RejectionLimits,
+    resend::Resends,
 };
 
 pub(crate) struct Common {
@@ -30,6 +31,7 @@ pub(crate) struct Common {
     pub(crate) nodes: Arc<dyn Nodes>,
     pub(crate) peers: Arc<dyn Peers>,
     pub(super) rejections: RejectionLimits,
+    pub(super) resends: Resends,
     pub(crate) tracer: Tracer,
     pub(super) lease: OnceLock<Arc<dyn CatalogLease>>,
     is_alone: bool,
@@ -58,6 +60,7 @@ impl Common {
             peers,
             furthest: FurthestClock::default(),
             rejections: RejectionLimits::new(),
+            resends: Resends::default(),
             lease: OnceLock::new(),
             fleet: OnceLock::new(),
             provisioning: OnceLock::new(),

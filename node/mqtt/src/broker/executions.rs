@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use umbel_actors::Refused;
+use umbel_actors::{Missed, Refused};
 use umbel_core::{
     ids::ClientId,
     message::{Message, Qos},
@@ -123,8 +123,16 @@ impl Connections {
             .filter_map(|filter| commands::subscribed_device(filter.as_str()));
         if let Some(device) = devices.find(|device| device == client) {
             let this = Arc::clone(self);
-            // If this request is lost, the next owner resends the commands anyway.
-            tokio::spawn(async move { this.send_to_owner(&device, Request::Listening).await });
+            tokio::spawn(async move {
+                if this
+                    .send_to_owner(&device, Request::Listening)
+                    .await
+                    .is_err()
+                    && let Some(device) = device.as_device()
+                {
+                    this.common.resends.add(device, Missed::Executions);
+                }
+            });
         }
     }
 }

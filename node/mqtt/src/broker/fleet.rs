@@ -3,7 +3,8 @@
 use std::{fmt, sync::Weak, time::Duration};
 
 use umbel_actors::{
-    Committed, Executions, PublishAdmission, PublishTurn, Refused, TapOutcome, ports::BoxFuture,
+    Committed, Executions, Missed, PublishAdmission, PublishTurn, Refused, TapOutcome,
+    ports::BoxFuture,
 };
 use umbel_core::{
     device::{Connect, DisconnectReason},
@@ -149,6 +150,15 @@ pub trait FleetPort: Send + Sync + 'static {
         None
     }
 
+    /// See [`umbel_actors::FleetRouter::resend`].
+    fn resend(
+        &self,
+        _device: DeviceId,
+        _missed: Vec<Missed>,
+    ) -> Option<BoxFuture<'static, Result<(), Refused>>> {
+        None
+    }
+
     /// Jobs and commands, if the cluster has them.
     fn executions(&self) -> Option<Executions> {
         None
@@ -273,6 +283,14 @@ impl<T: FleetPort> FleetPort for Weak<T> {
 
     fn pending_deltas(&self, device: DeviceId, filters: Vec<Filter>) -> Option<PendingDeltas> {
         self.upgrade()?.pending_deltas(device, filters)
+    }
+
+    fn resend(
+        &self,
+        device: DeviceId,
+        missed: Vec<Missed>,
+    ) -> Option<BoxFuture<'static, Result<(), Refused>>> {
+        self.upgrade()?.resend(device, missed)
     }
 
     fn executions(&self) -> Option<Executions> {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use umbel_actors::{
-    Committed, Executions, FleetRouter, PublishTurn, Superseded, TapOutcome, ports::BoxFuture,
+    Committed, Executions, FleetRouter, Missed, PublishTurn, Refused, Superseded, TapOutcome,
+    ports::BoxFuture,
 };
 use umbel_core::{
     device::Connect,
@@ -101,6 +102,17 @@ impl FleetPort for FleetRouter {
             device,
             filters,
         )))
+    }
+
+    fn resend(
+        &self,
+        device: DeviceId,
+        missed: Vec<Missed>,
+    ) -> Option<BoxFuture<'static, Result<(), Refused>>> {
+        let router = self.clone();
+        Some(Box::pin(async move {
+            Self::resend(&router, device, missed).await
+        }))
     }
 
     fn executions(&self) -> Option<Executions> {

@@ -41,6 +41,7 @@ pub mod peers;
 mod pending_deltas;
 mod provisioning;
 mod reject;
+pub(crate) mod resend;
 mod retry;
 mod routing;
 mod rows;
@@ -165,6 +166,7 @@ impl Broker {
     /// attaching the fleet and recovering.
     pub fn start_maintenance(&self) {
         self.sessions.start_maintenance();
+        self.connections.start_resends();
     }
 
     /// Finishes pending work. Call before storage shuts down.

@@ -2,10 +2,13 @@
 
 use std::sync::{Arc, Weak};
 
-use umbel_actors::ports::{BoxFuture, EvictReason, Outbox};
+use umbel_actors::{
+    Missed,
+    ports::{BoxFuture, EvictReason, Outbox},
+};
 use umbel_core::{
     cluster::Release,
-    ids::{ClientId, NodeId, SessionEpoch},
+    ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
     rollouts::execution::Obsolete,
 };
@@ -16,18 +19,37 @@ use super::{
     common::Common,
     metrics::{self, DropReason},
     peers::{PeerNotification, routes as words},
+    resend::source_of,
     retry::RetryPolicy,
-    ticket::Outcome,
+    ticket::{Outcome, Pending},
 };
+
+impl Broker {
+    /// Schedules a resend if the delivery of a message from `source` fails.
+    fn resend_on_failure(&self, routed: Pending, source: Option<(DeviceId, Missed)>) -> Pending {
+        let Some((device, missed)) = source else {
+            return routed;
+        };
+        let common = Arc::clone(&self.common);
+        routed.then(move |outcome| {
+            if matches!(outcome, Outcome::Unavailable | Outcome::QuotaExceeded) {
+                common.resends.add(device, missed);
+            }
+            outcome
+        })
+    }
+}
 
 impl Outbox for Broker {
     /// Routes the message before returning, so that subscribers see calls in order. The future is
-    /// the commit. Retries while a shard is busy, because events and deltas are not resent.
+    /// the commit. Retries while a shard is busy, because events and responses are not resent.
     fn publish(&self, message: Arc<Message>) -> BoxFuture<'static, ()> {
         let mut message = Arc::unwrap_or_clone(message);
         // Documents carry the local time of their owner.
         message.received_at = self.common.now();
+        let source = source_of(&message);
         let routed = self.routing.route(message, RetryPolicy::WhileBusy);
+        let routed = self.resend_on_failure(routed, source);
         Box::pin(async move {
             let outcome = routed.outcome().await;
             if !outcome.is_done() {
@@ -37,6 +59,16 @@ impl Outbox for Broker {
                 );
             }
         })
+    }
+
+    fn resend(&self, mut message: Message) {
+        message.received_at = self.common.now();
+        let source = source_of(&message);
+        drop(self.resend_on_failure(self.routing.route_to_device(message), source));
+    }
+
+    fn schedule_resend(&self, device: DeviceId, missed: Missed) {
+        self.common.resends.add(device, missed);
     }
 
     fn publish_will(&self, epoch: SessionEpoch, will: Arc<Message>) -> BoxFuture<'static, ()> {

@@ -88,7 +88,7 @@ impl Connections {
                 share: None,
             };
             if let Some(mut state) = mailbox.lock_as(epoch) {
-                drop(mailbox.enqueue(&mut state, delivery, &common.bounds));
+                drop(mailbox.enqueue(&mut state, delivery, &common));
             }
             Outcome::Done
         })))

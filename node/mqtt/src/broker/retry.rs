@@ -13,8 +13,8 @@ pub(crate) enum RetryPolicy {
     /// so a lasting failure disconnects them. A message for a full shared subscription is therefore
     /// dropped, as for any other subscriber.
     NeverLegacyClient,
-    /// Retry for a while. Used for the cluster's own messages, such as events and deltas, which are
-    /// never resent. Waiting delays only the device concerned.
+    /// Retry for a while. Used for the cluster's own messages, such as events and deltas, which no
+    /// client retries. Waiting delays only the device concerned.
     WhileBusy,
     /// Like [`Self::WhileBusy`], but also outlasts a lost quorum or a full disk. A subscriber has no
     /// other way to get a will.

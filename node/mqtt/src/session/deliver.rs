@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use umbel_core::message::Qos;
 
-use super::{Session, alias::Naming};
+use super::{Session, alias::Naming, deltas::Delta};
 use crate::{
     broker::{
         AckEffect, Queued,
@@ -108,6 +108,13 @@ impl Session {
         if !self.policy.may_receive(&message.topic) {
             return self.skip(queued, metrics::DropReason::NotAuthorized);
         }
+        let delta = Delta::parse(self.client(), message);
+        if let (Some(delta), Some(sent)) = (&delta, &self.deltas)
+            && sent.covers(delta)
+        {
+            return self.finish_unsent(queued);
+        }
+
         let naming = self.naming(&message.topic);
         let (topic_alias, alias_is_known) = match naming {
             Naming::Full => (None, false),
@@ -126,6 +133,10 @@ impl Session {
         };
         if out.deliver(message, &delivery).is_err() {
             return self.skip(queued, metrics::DropReason::TooLarge);
+        }
+
+        if let Some(delta) = delta {
+            self.deltas.get_or_insert_default().insert(delta);
         }
         if let Naming::Introduce(alias) = naming {
             self.aliases
@@ -155,6 +166,10 @@ impl Session {
                 reason.label().replace('_', " "),
             )
         });
+        self.finish_unsent(queued)
+    }
+
+    fn finish_unsent(&self, queued: &Queued) -> Result<(), Close> {
         if queued.qos == Qos::AtMostOnce {
             return Ok(());
         }

@@ -13,6 +13,7 @@ mod alias;
 mod congestion;
 mod deferred;
 mod deliver;
+mod deltas;
 mod publish;
 mod reply;
 mod retry;
@@ -78,6 +79,7 @@ pub struct Session {
     is_corked: bool,
     /// The connection is about to close, so its remaining shadow requests skip admission control.
     is_finishing: bool,
+    deltas: Option<Box<deltas::SentDeltas>>,
     aliases: Option<Box<Aliases>>,
     /// Highest topic alias that the client accepts.
     alias_max: u16,
@@ -134,6 +136,7 @@ impl Session {
             shadow_wait_ms: 0,
             is_corked: false,
             is_finishing: false,
+            deltas: None,
             aliases: None,
             alias_max: parts.alias_max,
             expiry: parts.expiry,

@@ -39,6 +39,9 @@ impl Session {
                 },
             }
         }
+        if let Some(deltas) = &mut self.deltas {
+            deltas.allow_repeats();
+        }
         let (verdicts, kept) = self
             .broker
             .subscribe(&self.mailbox, self.epoch, &granted)

@@ -2,6 +2,7 @@
 
 use std::{num::NonZeroU32, sync::Arc};
 
+use umbel_actors::Missed;
 use umbel_core::{
     ids::ClientId,
     message::{Message, Qos},
@@ -41,7 +42,8 @@ impl Connections {
         };
         let filters = own.iter().map(|(filter, _)| filter.clone()).collect();
         let fleet = self.common.fleet();
-        let Some(reading) = fleet.and_then(|fleet| fleet.pending_deltas(device, filters)) else {
+        let Some(reading) = fleet.and_then(|fleet| fleet.pending_deltas(device.clone(), filters))
+        else {
             return;
         };
         let (this, client) = (Arc::clone(self), client.clone());
@@ -54,6 +56,7 @@ impl Connections {
                     detail: &format!("the pending delta could not be read: {why}"),
                 };
                 this.common.rejected(&client, rejection);
+                this.common.resends.add(device.clone(), Missed::AllDeltas);
                 Vec::new()
             });
             for (topic, payload) in deltas {
@@ -63,6 +66,7 @@ impl Connections {
                 let message = Message::from_cluster(topic.clone(), payload, Qos::AtMostOnce, now);
                 if !this.send_with(&client, message, ids) && this.connected.get(&client).is_some() {
                     this.common.record_queue_overflow(&client, &topic, 1);
+                    this.common.resends.add(device.clone(), Missed::AllDeltas);
                 }
             }
         });
@@ -108,7 +112,7 @@ impl Connections {
             released: false,
             share: None,
         };
-        match mailbox.deliver(delivery, &self.common.bounds) {
+        match mailbox.deliver(delivery, &self.common) {
             EnqueueResult::Queued { .. } | EnqueueResult::Duplicate(_) => true,
             EnqueueResult::ToStore { .. } | EnqueueResult::Full | EnqueueResult::Absent => false,
         }

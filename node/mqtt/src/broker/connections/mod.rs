@@ -11,6 +11,7 @@ mod connect;
 mod direct;
 mod evict;
 mod hand_over;
+mod resend;
 mod subscribe;
 mod topology;
 mod window;

@@ -48,6 +48,7 @@ pub(crate) use self::{
 use crate::peer::ListenerId;
 
 use super::{
+    common::Common,
     connections::ProxyLink,
     delivery::{Delivery, QueueLimits, cost},
     outbound::{OfferResult, Outbound, RemainingRows, Undelivered},
@@ -383,14 +384,14 @@ impl Mailbox {
     }
 
     /// Queues a message for the client.
-    pub(crate) fn deliver(&self, delivery: Delivery, bounds: &QueueLimits) -> EnqueueResult {
+    pub(crate) fn deliver(&self, delivery: Delivery, common: &Common) -> EnqueueResult {
         let mut state = self.state.lock();
         if let Some(kept) = state.take_backfill_duplicate(&delivery) {
             return EnqueueResult::Duplicate(kept);
         }
         let is_noted = state.backfill.is_some() && delivery.share.is_none();
         let message = is_noted.then(|| Arc::clone(&delivery.message));
-        let delivered = self.enqueue(&mut state, delivery, bounds);
+        let delivered = self.enqueue(&mut state, delivery, common);
         if let Some(message) = message.filter(|_| delivered.is_accepted()) {
             state.record_live(&message);
         }
@@ -402,8 +403,9 @@ impl Mailbox {
         &self,
         state: &mut State,
         delivery: Delivery,
-        bounds: &QueueLimits,
+        common: &Common,
     ) -> EnqueueResult {
+        let bounds = &common.bounds;
         if state.ended {
             return EnqueueResult::Absent;
         }
@@ -419,6 +421,9 @@ impl Mailbox {
             let has_rows = self.role != Role::Clean;
             state.outbound().offer(delivery, bounds, has_rows)
         };
+        state
+            .outbound()
+            .report_evicted(&self.client, &common.resends);
         self.update_busy(state);
         match offered {
             OfferResult::Queued => {

@@ -14,14 +14,21 @@
 
 mod acknowledge;
 mod expire;
+mod overflow;
 mod remainder;
 mod sequence;
 mod window;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
-use umbel_core::{message::Qos, time::Timestamp};
+use umbel_core::{
+    message::{Message, Qos},
+    time::Timestamp,
+};
 
 pub(crate) use self::remainder::{RemainingRows, Undelivered};
 use self::sequence::continue_sequence;
@@ -146,6 +153,8 @@ pub(crate) struct Outbound {
     /// Messages whose backup on another node can be released, because they are acknowledged or must
     /// not be redelivered.
     returned: Vec<BackupLocation>,
+    /// Dropped QoS 0 messages that the shard owner can rebuild, until [`Self::report_evicted`].
+    evicted: Vec<Arc<Message>>,
     /// Read generation. Incremented when reading restarts, so that a new proxy ignores pages read
     /// for an earlier one.
     turn: u64,
@@ -477,20 +486,5 @@ impl Outbound {
         if self.waiting.is_empty() {
             self.waiting = VecDeque::new(); // an idle connection keeps no buffer
         }
-    }
-
-    fn drop_oldest_qos0(&mut self) -> bool {
-        if self.waiting_qos0 == 0 {
-            return false;
-        }
-        let oldest = self
-            .waiting
-            .iter()
-            .position(|waiting| waiting.qos == Qos::AtMostOnce);
-        let Some(gone) = oldest.and_then(|index| self.waiting.remove(index)) else {
-            return false;
-        };
-        self.forget(&gone);
-        true
     }
 }

@@ -32,6 +32,7 @@ impl Outbound {
         } else {
             while self.is_full(size, bounds) {
                 if !self.drop_oldest_qos0() {
+                    self.record_evicted(delivery);
                     return 1;
                 }
                 dropped += 1;

@@ -32,8 +32,9 @@ const SHARDS: u16 = 4;
 
 pub(super) struct Node {
     ledger: MemoryLedger,
+    pub(super) router: FleetRouter,
     pub(super) broker: Arc<Broker>,
-    clock: Arc<TestClock>,
+    pub(super) clock: Arc<TestClock>,
     running: Running,
     rounds: GatewayTasks,
     boot: Boot,
@@ -41,11 +42,20 @@ pub(super) struct Node {
 
 impl Node {
     pub(super) async fn start(ledger: MemoryLedger, clock: Arc<TestClock>, boot: Boot) -> Self {
+        Self::with_config(Config::default(), ledger, clock, boot).await
+    }
+
+    pub(super) async fn with_config(
+        config: Config,
+        ledger: MemoryLedger,
+        clock: Arc<TestClock>,
+        boot: Boot,
+    ) -> Self {
         let shared: Arc<dyn Ledger> = Arc::new(ledger.clone());
         let nodes: Arc<dyn Nodes> =
             Arc::new(OneNode::with_boot(NodeId(1), boot, Arc::clone(&shared)));
         let broker = Broker::new(
-            Config::default(),
+            config,
             Arc::clone(&shared),
             Arc::clone(&clock) as _,
             Arc::clone(&nodes),
@@ -70,6 +80,7 @@ impl Node {
         router.local().recover().await;
         Self {
             ledger,
+            router,
             broker,
             clock,
             running,

@@ -32,6 +32,7 @@ mod peer_bytes;
 mod properties;
 mod qos;
 mod rejections;
+mod resend;
 mod retained;
 mod retained_once;
 mod sessions;

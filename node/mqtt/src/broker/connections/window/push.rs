@@ -54,6 +54,7 @@ impl Connections {
         for item in items {
             dropped += outbound.accept_pushed(Delivery::from(item), &self.common.bounds);
         }
+        outbound.report_evicted(&speaker.client, &self.common.resends);
         state.wake();
         drop(state);
         metrics::dropped(DropReason::QueueFull, dropped);

@@ -31,6 +31,7 @@ use crate::broker::{
         PeerRequest, PeerResponse,
         routes::{self as words, DeliveryOutcome, OwnTopicScope},
     },
+    resend::source_of,
     routing::Routing,
     ticket::{Outcome, Pending},
 };
@@ -73,13 +74,13 @@ impl Routing {
     ) -> Outcome {
         let life = self.routes.table.read().boot_of(node);
         let Some(boot) = life.filter(|_| !pieces.is_none()) else {
-            metrics::dropped(DropReason::NodeUnreachable, 1);
+            self.drop_for_node(node, pieces, letter);
             return Outcome::NoMatch;
         };
         let awaited = RetryTarget::Node(node, boot);
         let (pending, is_first) = self.routes.lanes.add(awaited, pieces, letter);
         if pending.known().is_some() {
-            metrics::dropped(DropReason::NodeUnreachable, 1);
+            self.drop_for_node(node, pieces, letter);
             self.abandon_node(node, boot);
             return Outcome::NoMatch;
         }
@@ -92,15 +93,27 @@ impl Routing {
         Outcome::Done
     }
 
+    /// Counts a message that a node does not get, and schedules a resend if its device is there.
+    fn drop_for_node(&self, node: NodeId, recipients: Recipients, envelope: &Envelope) {
+        metrics::dropped(DropReason::NodeUnreachable, 1);
+        if let Some((device, missed)) = source_of(&envelope.message)
+            && (recipients.own || self.gateway_of(&device.clone().into()) == Some(node))
+        {
+            self.common.resends.add(device, missed);
+        }
+    }
+
     /// Drops the queue of a node that missed too much. Also drops its filters, which is how the
     /// node finds out.
     fn abandon_node(&self, node: NodeId, boot: Boot) {
         self.routes.table.write().forget(node, boot);
         let lost = self.routes.lanes.give_up(RetryTarget::Node(node, boot));
-        metrics::dropped(DropReason::NodeUnreachable, lost);
+        for (envelope, recipients) in &lost {
+            self.drop_for_node(node, *recipients, envelope);
+        }
         tracing::warn!(
             %node,
-            messages = lost,
+            messages = lost.len(),
             "a node was unreachable for too long: its clients without a persistent session missed messages; if the node is \
              still running, it will disconnect them"
         );

@@ -156,14 +156,14 @@ impl RetryQueues {
         first.is_some_and(|first| first.until <= now)
     }
 
-    /// Drops a queue and returns its length.
-    pub(super) fn give_up(&self, awaited: RetryTarget) -> usize {
+    /// Drops a queue and returns its messages.
+    pub(super) fn give_up(&self, awaited: RetryTarget) -> Vec<(Envelope, Recipients)> {
         let mut all = self.0.lock();
-        let Some(lane) = all.lanes.remove(&awaited) else {
-            return 0;
-        };
+        let lane = all.lanes.remove(&awaited).unwrap_or_default();
         all.bytes -= lane.bytes;
-        lane.waiting.len()
+        let lost = lane.waiting.into_values();
+        lost.map(|waiting| (waiting.letter, waiting.pieces))
+            .collect()
     }
 
     /// Counts all queued messages.

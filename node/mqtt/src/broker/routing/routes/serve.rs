@@ -1,17 +1,18 @@
 //! Delivers messages that other nodes forward to this node's sessions.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use umbel_actors::ports::BoxFuture;
+use umbel_actors::{Missed, ports::BoxFuture};
 use umbel_core::{
     ids::{ClientId, NodeId, ShardId},
     message::{Message, Qos},
     topic::device_scope,
 };
 
-use super::{LoadedShards, dedup::DedupKey};
+use super::{LoadedShards, dedup::DedupKey, forward::NodeRecipients, lanes::Envelope};
 use crate::broker::{
     peers::routes::{Deliver, DeliveryOutcome, Dest, OwnTopicScope, RouteResponse},
+    resend::source_of,
     retry::RetryPolicy,
     routing::{
         Routing,
@@ -53,8 +54,57 @@ impl Routing {
         from: NodeId,
         deliver: &Deliver,
     ) -> BoxFuture<'static, Result<RouteResponse, String>> {
+        self.follow_late_delta(from, deliver);
         let served = self.serve_delivery(from, deliver);
         Box::pin(async move { Ok(served.reply().await) })
+    }
+
+    /// Delivers a message only to a device's subscriptions to its own topics. Fails unless this node
+    /// owns the device's shard.
+    pub(in crate::broker) fn route_to_device(self: &Arc<Self>, message: Message) -> Pending {
+        let message = Arc::new(message);
+        if self.common.is_standalone() {
+            let no_shards = BTreeMap::new();
+            let scope = Scope {
+                clean: false,
+                durable: Shards::Of(&no_shards, Choice::Only(&[])),
+                ..Scope::ALL
+            };
+            let (matched, mut commits) =
+                self.deliver_local(&message, &scope, RetryPolicy::WhileBusy);
+            return commits
+                .pop()
+                .map_or(Pending::Ready(matched), |(_, commit)| commit);
+        }
+
+        let envelope = Envelope {
+            id: self.routes.next_message_id(),
+            message,
+            patience: RetryPolicy::WhileBusy,
+            lender: None,
+        };
+        let deliver = envelope.deliver(&NodeRecipients {
+            own: OwnTopicScope::Everywhere,
+            ..NodeRecipients::default()
+        });
+        self.serve_delivery(self.routes.me, &deliver).own
+    }
+
+    /// Schedules the current delta behind one from a former owner, which may be outdated.
+    fn follow_late_delta(&self, from: NodeId, deliver: &Deliver) {
+        if deliver.own != OwnTopicScope::None
+            && let Some((device, missed @ Missed::Delta(_))) = source_of(&deliver.message)
+        {
+            let shard = self.common.shard_of(&device.clone().into());
+            let is_from_owner = self
+                .common
+                .nodes
+                .owner(shard)
+                .is_some_and(|owner| owner.node == from);
+            if !is_from_owner {
+                self.common.resends.add(device, missed);
+            }
+        }
     }
 
     fn serve_delivery(self: &Arc<Self>, from: NodeId, deliver: &Deliver) -> PendingDelivery {

@@ -167,7 +167,7 @@ impl Sessions {
             state.with_backfill(|owed| owed.put_back(delivery.message));
             return BackfillStep::QueueFull;
         }
-        let delivered = mailbox.enqueue(&mut state, delivery.clone(), &self.common.bounds);
+        let delivered = mailbox.enqueue(&mut state, delivery.clone(), &self.common);
         let is_young = delivery.message.received_at + LIVE_DELAY_MAX > self.common.now();
         if is_young && delivered.is_accepted() {
             state.with_backfill(|owed| owed.record_backfilled(&delivery, kept));

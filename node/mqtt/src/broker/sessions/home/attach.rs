@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use umbel_core::ids::{ClientId, NodeId, SessionEpoch};
+use umbel_actors::Missed;
+use umbel_core::{
+    ids::{ClientId, NodeId, SessionEpoch},
+    message::Qos,
+};
 
 use super::{AttachedProxy, Attachment, ProxyLocation};
 use crate::broker::{
@@ -68,6 +72,9 @@ impl Sessions {
             let before = state.gateway.take();
             self.supersede(&home, before.filter(|_| home.epoch() < *epoch).as_deref());
             home.detach_proxy(&mut state, None);
+            if home.epoch() == *epoch {
+                self.resend_lost_pushes(client, &state);
+            }
             home.set_epoch(*epoch);
             if let Some(sent) = request.sent {
                 state.outbound().set_sent(sent);
@@ -113,6 +120,18 @@ impl Sessions {
             subscriptions,
             cleared,
         })
+    }
+
+    /// Schedules a resend for a connection that attaches again. QoS 0 messages have no rows, so those
+    /// since its link broke are lost.
+    fn resend_lost_pushes(&self, client: &ClientId, state: &State) {
+        let is_affected = state.subscriptions.iter().any(|(filter, options)| {
+            options.qos == Qos::AtMostOnce && filter.as_str().starts_with("$aws/")
+        });
+        if is_affected && let Some(device) = client.as_device() {
+            self.common.resends.add(device.clone(), Missed::AllDeltas);
+            self.common.resends.add(device, Missed::Executions);
+        }
     }
 
     /// Returns whether the fleet's record of the client has a higher epoch.

@@ -23,10 +23,17 @@ impl Sessions {
         mailbox: &Arc<Mailbox>,
         delivery: &Delivery,
     ) -> EnqueueResult {
-        let bounds = &self.common.bounds;
-        let mut delivered = mailbox.deliver(delivery.clone(), bounds);
+        let mut delivered = mailbox.deliver(delivery.clone(), &self.common);
         if matches!(delivered, EnqueueResult::Full) && self.evict_expired(mailbox) {
-            delivered = mailbox.deliver(delivery.clone(), bounds);
+            delivered = mailbox.deliver(delivery.clone(), &self.common);
+        }
+        // After a shard move, a session drops QoS 0 messages until its proxy has attached.
+        let awaits_proxy = matches!(delivered, EnqueueResult::Absent)
+            && mailbox.epoch() == SessionEpoch::default();
+        if awaits_proxy || matches!(delivered, EnqueueResult::Full) {
+            self.common
+                .resends
+                .add_lost(mailbox.client(), &delivery.message);
         }
         if let EnqueueResult::Queued { dropped, expired } = delivered {
             let (client, topic) = (mailbox.client(), &delivery.message.topic);
@@ -135,6 +142,7 @@ impl Sessions {
                 let taker = there.outbound();
                 taker.set_sent(sent);
                 dropped += taker.accept_pushed(next, &self.common.bounds);
+                taker.report_evicted(window.client(), &self.common.resends);
                 gateway.pushed += 1;
             }
         }

@@ -1,0 +1,48 @@
+//! Eviction of QoS 0 messages from a full queue.
+
+use umbel_core::{ids::ClientId, message::Qos};
+
+use super::Outbound;
+use crate::broker::{
+    delivery::{Delivery, QueueLimits},
+    resend::{Resends, source_of},
+};
+
+impl Outbound {
+    /// Returns whether at most half of each limit is in use.
+    pub(crate) fn is_half_empty(&self, bounds: &QueueLimits) -> bool {
+        self.waiting.len() <= bounds.window_messages / 2
+            && self.waiting_bytes <= bounds.window_bytes / 2
+            && self.stored_messages <= bounds.stored_messages / 2
+            && self.stored_bytes <= bounds.stored_bytes / 2
+    }
+
+    /// Schedules the resend of evicted messages. Call after each offer or push.
+    pub(crate) fn report_evicted(&mut self, client: &ClientId, resends: &Resends) {
+        for message in std::mem::take(&mut self.evicted) {
+            resends.add_lost(client, &message);
+        }
+    }
+
+    pub(super) fn drop_oldest_qos0(&mut self) -> bool {
+        if self.waiting_qos0 == 0 {
+            return false;
+        }
+        let oldest = self
+            .waiting
+            .iter()
+            .position(|waiting| waiting.qos == Qos::AtMostOnce);
+        let Some(oldest) = oldest.and_then(|index| self.waiting.remove(index)) else {
+            return false;
+        };
+        self.forget(&oldest);
+        self.record_evicted(oldest);
+        true
+    }
+
+    pub(super) fn record_evicted(&mut self, delivery: Delivery) {
+        if source_of(&delivery.message).is_some() {
+            self.evicted.push(delivery.message);
+        }
+    }
+}
