@@ -27,11 +27,13 @@ use crate::{
     shape::{Shape, Span},
 };
 
-/// Most measurements in the search for a duty cycle. Capacity is only roughly proportional to it.
+/// Most measurements in the search for a CPU limit. Capacity is only roughly proportional to it.
 const CALIBRATIONS_MAX: u32 = 4;
 /// Share of the highest usable capacity at which the search aims.
 const CALIBRATION_TARGET: f64 = 0.8;
-const DUTY_MIN: f64 = 0.01;
+const CORES_MIN: f64 = 0.01;
+/// Estimate of the CPU time that unlimited nodes use.
+const CORES_UNLIMITED: f64 = 1.5;
 /// Duration of a shape whose run a scenario ends.
 pub(super) const OPEN_ENDED: Span = Span::seconds(24 * 3600);
 
@@ -45,11 +47,11 @@ pub(super) struct Bench<'a> {
     runs: u32,
 }
 
-/// Operations per second of nodes that run for the share `duty` of the time.
+/// Operations per second of nodes that are limited to the CPU time of `cores`.
 #[derive(Clone, Copy)]
 pub(super) struct Capacity {
     pub(super) rate: f64,
-    pub(super) duty: f64,
+    pub(super) cores: f64,
 }
 
 /// A scenario's access to a running test.
@@ -146,7 +148,7 @@ impl<'a> Bench<'a> {
     pub(super) async fn run_slowed(
         &mut self,
         shape: &Shape,
-        duty: f64,
+        cores: f64,
         stage: Stage,
         limit: Duration,
     ) -> Result<(Report, Vec<SecondStats>)> {
@@ -157,7 +159,7 @@ impl<'a> Bench<'a> {
                     .wait_until(Duration::MAX, |second| second.stage == stage)
                     .await?;
             }
-            let _throttle = Throttle::start(context.nodes, duty);
+            let _throttle = Throttle::start(context.nodes, cores);
             controller
                 .wait_until(limit, |second| second.stage != stage)
                 .await?;
@@ -175,10 +177,10 @@ impl<'a> Bench<'a> {
             Stage::Connecting
         };
         let limit = Duration::from_secs((self.args.seconds / 2 + 1).into());
-        let mut duty = 1.0;
+        let mut cores = f64::INFINITY;
         let mut calibrations = 1;
         loop {
-            let (report, seconds) = self.run_slowed(probe, duty, stage, limit).await?;
+            let (report, seconds) = self.run_slowed(probe, cores, stage, limit).await?;
             let rate = if stage == Stage::Connecting {
                 rates::connect_rate(&seconds, probe.devices)
             } else {
@@ -186,10 +188,11 @@ impl<'a> Bench<'a> {
                 let slowed = rates::window(rates::stage(&seconds, stage), 1, u32::MAX);
                 rates::rate(slowed, Count::UpdatesAccepted)
             };
-            let text = format!(
-                "{rate:.0}/s with nodes that run {:.1} % of the time",
-                duty * 100.0
-            );
+            let text = if cores.is_finite() {
+                format!("{rate:.0}/s with a limit of {cores:.2} cores")
+            } else {
+                format!("{rate:.0}/s without a CPU limit")
+            };
             eprintln!("capacity: {text}");
             ensure!(
                 rate > 0.0,
@@ -199,9 +202,10 @@ impl<'a> Bench<'a> {
             if rate <= rate_max || calibrations == CALIBRATIONS_MAX {
                 self.findings.push(Finding::informational("capacity", text));
                 self.record(report);
-                return Ok(Capacity { rate, duty });
+                return Ok(Capacity { rate, cores });
             }
-            duty = (duty * CALIBRATION_TARGET * rate_max / rate).max(DUTY_MIN);
+            cores =
+                (cores.min(CORES_UNLIMITED) * CALIBRATION_TARGET * rate_max / rate).max(CORES_MIN);
             calibrations += 1;
         }
     }

@@ -45,7 +45,7 @@ pub(super) async fn slow_devices(bench: &mut Bench<'_>) -> Result<()> {
     for delay in [Span::default(), shape.connection.delay] {
         shape.connection.delay = delay;
         let (report, seconds) = bench
-            .run_slowed(&shape, capacity.duty, Stage::Connecting, Duration::MAX)
+            .run_slowed(&shape, capacity.cores, Stage::Connecting, Duration::MAX)
             .await?;
 
         let elapsed = rates::stage(&seconds, Stage::Connecting)
@@ -84,7 +84,7 @@ pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
         let (report, seconds) = bench
             .run_slowed(
                 &shape,
-                capacity.duty,
+                capacity.cores,
                 Stage::Connecting,
                 shape.ramp().duration(),
             )

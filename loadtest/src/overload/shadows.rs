@@ -45,7 +45,7 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
     let end = STEP_SECONDS + length;
     let limit = Duration::from_secs((end + 2 * STEP_SECONDS).into());
     let (report, seconds) = bench
-        .run_slowed(&shape, capacity.duty, Stage::Measuring, limit)
+        .run_slowed(&shape, capacity.cores, Stage::Measuring, limit)
         .await?;
 
     // The second with index n ends between n and n + 1 seconds into the measurement.

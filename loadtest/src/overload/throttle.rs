@@ -1,7 +1,10 @@
 //! Slows nodes with SIGSTOP and SIGCONT, so that a generator on the same machine can overload them.
 
 use std::{
+    collections::HashMap,
+    fs,
     marker::PhantomData,
+    path::PathBuf,
     sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -23,8 +26,13 @@ pub(super) struct Throttle<'a> {
 }
 
 impl<'a> Throttle<'a> {
-    /// Lets the nodes run for the share `duty` of the time.
-    pub(super) fn start(nodes: &'a Nodes, duty: f64) -> Self {
+    /// Limits the total CPU time of the nodes to that of `cores`. A share of the wall time would
+    /// give them less whenever the generator is busy.
+    pub(super) fn start(nodes: &'a Nodes, cores: f64) -> Self {
+        let mut meter = CpuMeter {
+            pids: nodes.pids(),
+            threads: HashMap::new(),
+        };
         let pids = nodes.pids().into_iter();
         let pids: Vec<_> = pids
             .filter_map(|pid| Pid::from_raw(pid.cast_signed()))
@@ -38,21 +46,52 @@ impl<'a> Throttle<'a> {
         let (stop, stopped) = sync_channel(1);
         let sleep = move |time| stopped.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
         let cycle = move || {
-            let mut resumed = Instant::now();
+            meter.take();
+            let mut paid_until = Instant::now();
             let mut is_active = true;
-            while is_active && sleep(PERIOD.mul_f64(duty)) {
+            while is_active && sleep(PERIOD.mul_f64(cores.min(1.0))) {
                 signal(Signal::STOP);
-                // Busy nodes delay this thread, so the pause follows from the actual run time.
-                is_active = sleep(resumed.elapsed().mul_f64(1.0 / duty - 1.0).min(PAUSE_MAX));
-                resumed = Instant::now();
+                paid_until += meter.take().div_f64(cores);
+                let now = Instant::now();
+                is_active = sleep((paid_until - now).min(PAUSE_MAX));
                 signal(Signal::CONT);
+                // Idle nodes save no time for later.
+                paid_until = paid_until.max(now);
             }
         };
         Self {
             stop,
-            thread: (duty < 1.0).then(|| thread::spawn(cycle)),
+            thread: cores.is_finite().then(|| thread::spawn(cycle)),
             nodes: PhantomData,
         }
+    }
+}
+
+/// Reads the CPU time of each thread, because that of a process has steps of 10 ms.
+struct CpuMeter {
+    pids: Vec<u32>,
+    /// Nanoseconds at the last reading.
+    threads: HashMap<PathBuf, u64>,
+}
+
+impl CpuMeter {
+    /// Returns the CPU time since the last call.
+    fn take(&mut self) -> Duration {
+        let folders = self
+            .pids
+            .iter()
+            .flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
+        let used = folders.flatten().flatten().filter_map(|thread| {
+            let path = thread.path().join("schedstat");
+            let total: u64 = fs::read_to_string(&path)
+                .ok()?
+                .split(' ')
+                .next()?
+                .parse()
+                .ok()?;
+            Some(total.saturating_sub(self.threads.insert(path, total).unwrap_or(0)))
+        });
+        Duration::from_nanos(used.sum())
     }
 }
 
