@@ -7,7 +7,7 @@ use super::{
     reply::{AckKind, Subscribing},
 };
 use crate::{
-    broker::{NewSubscription, Options, metrics},
+    broker::{NewSubscription, Options, Pending, metrics},
     close::Close,
     outgoing::Outgoing,
     packet::{RetainHandling, SubAck, Subscribe, Subscription, Unsubscribe},
@@ -42,9 +42,10 @@ impl Session {
         if let Some(deltas) = &mut self.deltas {
             deltas.allow_repeats();
         }
+        let after = self.unfinished(|kind| matches!(kind, AckKind::UnsubAck(..)));
         let (verdicts, kept) = self
             .broker
-            .subscribe(&self.mailbox, self.epoch, &granted)
+            .subscribe(&self.mailbox, self.epoch, &granted, after)
             .ok_or_else(super::taken_over)?;
         let answer = Subscribing {
             ack: SubAck {
@@ -69,9 +70,10 @@ impl Session {
             .map(|text| Filter::parse(text, &self.broker.config().topics).ok())
             .collect();
         let valid: Vec<_> = filters.iter().flatten().cloned().collect();
+        let after = self.unfinished(|kind| matches!(kind, AckKind::SubAck(_)));
         let (existed, forgotten) = self
             .broker
-            .unsubscribe(&self.mailbox, self.epoch, &valid)
+            .unsubscribe(&self.mailbox, self.epoch, &valid, after)
             .ok_or_else(super::taken_over)?;
         let reason = |filter: &Option<Filter>| match filter {
             Some(_) => ReasonCode::Success,
@@ -83,6 +85,13 @@ impl Session {
             properties: None,
         };
         self.reply(AckKind::UnsubAck(Box::new(ack), existed), forgotten, out)
+    }
+
+    /// Returns the unfinished requests of a kind. SUBSCRIBE and UNSUBSCRIBE wait for each other, or
+    /// the retry of an earlier one could undo a later one.
+    fn unfinished(&self, is_kind: fn(&AckKind) -> bool) -> Vec<Pending> {
+        let replies = self.replies.iter().filter(|reply| is_kind(&reply.what));
+        replies.map(|reply| reply.after.clone()).collect()
     }
 
     /// Validates and authorizes a filter. The session store checks the subscription limit.

@@ -25,13 +25,14 @@ impl Connections {
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
         asked: &[NewSubscription],
+        after: Vec<Pending>,
     ) -> Option<(FilterResults, Pending)> {
         if asked.is_empty() {
             return Some((FilterResults::default(), Pending::Ready(Outcome::Done)));
         }
         let (verdicts, kept) = if mailbox.is_proxy() {
             drop(mailbox.lock_as(epoch)?);
-            self.request_subscribe(mailbox, epoch, asked)
+            self.request_subscribe(mailbox, epoch, asked, after)
         } else {
             let (granted, kept) = self.sessions.add_subscriptions(mailbox, epoch, asked)?;
             (Arc::new(std::sync::OnceLock::from(granted)), kept)
@@ -80,10 +81,11 @@ impl Connections {
         mailbox: &Arc<Mailbox>,
         epoch: SessionEpoch,
         filters: &[Filter],
+        after: Vec<Pending>,
     ) -> Option<(FilterResults, Pending)> {
         let (verdicts, forgotten) = if mailbox.is_proxy() {
             drop(mailbox.lock_as(epoch)?);
-            self.request_unsubscribe(mailbox, epoch, filters)
+            self.request_unsubscribe(mailbox, epoch, filters, after)
         } else {
             let filters: Vec<_> = filters.iter().cloned().map(Some).collect();
             let (existed, forgotten) = self

@@ -12,6 +12,7 @@ use umbel_core::{
     ids::{NodeId, SessionEpoch},
     topic::Filter,
 };
+use umbel_storage::Reachability;
 
 use super::LinkState;
 use crate::broker::{
@@ -27,16 +28,18 @@ use crate::broker::{
     ticket::{Outcome, Pending, start},
 };
 
-/// Total retry time. Matches the time that a publish waits for an owner.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Total retry time. Many devices never repeat a rejected SUBSCRIBE, and a failure of the other
+/// requests closes the connection.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Total retry time for requests that MQTT cannot reject, where a failure closes the connection.
-const LONG_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time for which a SUBSCRIBE waits out a node failure. Matches that of a publish.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval at which an unanswered request checks whether its shard has another owner.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-const RETRY_DELAY: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The result for each filter, set when the owner responds.
 pub(crate) type FilterResults = Arc<OnceLock<Vec<bool>>>;
@@ -82,8 +85,8 @@ impl Connections {
                 Some(SessionResponse::Settled(settled)) if !self.is_retryable(settled) => {
                     return settled.into();
                 },
-                _ if began.elapsed() > LONG_RETRY_TIMEOUT => return Outcome::Unavailable,
-                _ => tokio::time::sleep(RETRY_DELAY).await,
+                _ if began.elapsed() > RETRY_TIMEOUT => return Outcome::Unavailable,
+                _ => tokio::time::sleep(retry_delay(began)).await,
             }
         }
     }
@@ -104,10 +107,10 @@ impl Connections {
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
         asked: &[NewSubscription],
+        after: Vec<Pending>,
     ) -> (FilterResults, Pending) {
         let wanted: Vec<_> = asked.iter().map(SubscriptionRequest::from).collect();
-        let within = self.common.config.timeout_scale.apply(RETRY_TIMEOUT);
-        self.request_filter_results(window, epoch, within, |speaker| {
+        self.request_filter_results(window, epoch, after, |speaker| {
             SessionRequest::Subscribe(speaker, wanted)
         })
     }
@@ -118,10 +121,11 @@ impl Connections {
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
         filters: &[Filter],
+        after: Vec<Pending>,
     ) -> (FilterResults, Pending) {
         let filters = filters.iter().map(|filter| filter.as_str().to_owned());
         let filters = filters.collect();
-        self.request_filter_results(window, epoch, LONG_RETRY_TIMEOUT, |speaker| {
+        self.request_filter_results(window, epoch, after, |speaker| {
             SessionRequest::Unsubscribe(speaker, filters)
         })
     }
@@ -133,7 +137,7 @@ impl Connections {
         ask: impl FnOnce(ConnectionRef) -> SessionRequest,
     ) -> Pending {
         let ask = ask(identify_connection(window, epoch));
-        let answer = self.request_with_retries(window, epoch, LONG_RETRY_TIMEOUT, ask);
+        let answer = self.request_with_retries(window, epoch, ask);
         start(Box::pin(async move {
             match answer.await {
                 Some(SessionResponse::Settled(settled)) => settled.into(),
@@ -142,22 +146,22 @@ impl Connections {
         }))
     }
 
+    /// Sends the request once `after` is complete.
     fn request_filter_results(
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        patience: Duration,
+        after: Vec<Pending>,
         ask: impl FnOnce(ConnectionRef) -> SessionRequest,
     ) -> (FilterResults, Pending) {
-        let answer = self.request_with_retries(
-            window,
-            epoch,
-            patience,
-            ask(identify_connection(window, epoch)),
-        );
+        let answer =
+            self.request_with_retries(window, epoch, ask(identify_connection(window, epoch)));
         let verdicts = FilterResults::default();
         let said = Arc::clone(&verdicts);
         let settled = start(Box::pin(async move {
+            for earlier in after {
+                earlier.outcome().await;
+            }
             let (each, settled) = match answer.await {
                 Some(
                     SessionResponse::Subscribed(each, settled)
@@ -177,12 +181,14 @@ impl Connections {
         self: &Arc<Self>,
         window: &Arc<Mailbox>,
         epoch: SessionEpoch,
-        patience: Duration,
         ask: SessionRequest,
     ) -> impl Future<Output = Option<SessionResponse>> + Send + 'static + use<> {
         let (connections, window) = (Arc::clone(self), Arc::clone(window));
         let began = Instant::now();
+        let outage_timeout = self.common.config.timeout_scale.apply(OUTAGE_TIMEOUT);
+        let is_subscribe = matches!(ask, SessionRequest::Subscribe(..));
         async move {
+            let mut available_at = began;
             loop {
                 match connections
                     .request_once(&window, epoch, ask.clone())
@@ -204,12 +210,26 @@ impl Connections {
                     Some(reply) => return Some(reply),
                     None => {},
                 }
-                if began.elapsed() > patience {
+
+                if !is_subscribe || !connections.is_in_outage(&window) {
+                    available_at = Instant::now();
+                }
+                if began.elapsed() > RETRY_TIMEOUT || available_at.elapsed() > outage_timeout {
                     return None;
                 }
-                tokio::time::sleep(RETRY_DELAY).await;
+                tokio::time::sleep(retry_delay(began)).await;
             }
         }
+    }
+
+    /// Whether a node is down and the session has no reachable owner. Otherwise its shard is only
+    /// busy or moving.
+    fn is_in_outage(&self, window: &Mailbox) -> bool {
+        let owner = self.session_owner(window.shard());
+        self.common.nodes.peers().iter().any(|peer| {
+            peer.reach != Reachability::Connected
+                && owner.is_none_or(|owner| owner.node == peer.node)
+        })
     }
 
     /// An owner that could not write may have lost its shard, so the next owner may succeed.
@@ -258,7 +278,7 @@ impl Connections {
         let mut pending =
             self.common
                 .peers
-                .request(node, peers::PeerRequest::Home(ask), LONG_RETRY_TIMEOUT);
+                .request(node, peers::PeerRequest::Home(ask), RETRY_TIMEOUT);
         let response = loop {
             match timeout(OWNER_CHECK_INTERVAL, &mut pending).await {
                 Ok(response) => break response,
@@ -275,6 +295,11 @@ impl Connections {
             },
         }
     }
+}
+
+/// Grows with the time spent, so that retries do not keep a shard busy.
+fn retry_delay(began: Instant) -> Duration {
+    (began.elapsed() / 4).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX)
 }
 
 fn identify_connection(window: &Mailbox, epoch: SessionEpoch) -> ConnectionRef {
