@@ -10,4 +10,5 @@ mod resync_client;
 mod resync_owner;
 pub(crate) mod rpc;
 pub(crate) mod shadow_admission;
+mod shadow_backlog;
 mod wills;

@@ -4,23 +4,27 @@
 //! client whose request does not fit waits, and the gateway reads nothing more from it. This
 //! backpressure absorbs a burst, and suits a few clients that send in bulk. A fleet does not slow
 //! down. In lasting overload, its clients take turns: each turn serves one request, and rejects
-//! those that have piled up behind it.
+//! those that have piled up behind it. When such a burst ends, the gateway rejects most of the
+//! queue, so that new requests do not wait for a whole round of old ones.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 use umbel_core::{
     ids::{ClientId, DeviceId, ShardId},
     timeouts::TimeoutScale,
 };
 
-use super::concurrency::permits_per_shard;
+use super::{
+    concurrency::permits_per_shard,
+    shadow_backlog::{Backlog, REJECTIONS_PER_TURN},
+};
 use crate::{
-    bookkeeping::{
-        admission::PermitPool,
-        congestion::{CongestionWindow, QueueOrder, WindowLimits, WindowPermit},
-    },
+    bookkeeping::congestion::{CongestionWindow, QueueOrder, WindowLimits, WindowPermit},
     ports::BoxFuture,
     router::FleetRouter,
     rpc::route::Route,
@@ -34,24 +38,13 @@ const REQUESTS_MAX: usize = 2_048;
 const SHARD_REQUESTS_MAX: u16 = 512;
 /// Above the 500 ms that a command waits for a stalled subscriber, which is not congestion.
 const TARGET_LATENCY: Duration = Duration::from_millis(700);
-/// Number of waiting clients that counts as a fleet's backlog.
-const FLEET_SIZE_MIN: usize = 32;
-/// A backlog that lasts longer is overload. Many devices never repeat a rejected request, so a
-/// single burst, as after a change of all desired states, should lose nothing.
-const BURST_MAX: Duration = Duration::from_secs(5);
-/// A backlog has ended if no request has seen it for this long.
-const BACKLOG_GAP: Duration = Duration::from_secs(3);
 /// During overload, a request that may have been in its socket for this long does not queue. All
 /// such requests of a client then share one read and one write, which makes rejections cheap.
 const LATE_AFTER: Duration = Duration::from_secs(2);
-/// Each admitted request allows this many rejections of late ones. Far above the capacity,
-/// rejections would otherwise take all CPU time. The rest stays in the sockets.
-const REJECTIONS_PER_ADMISSION: usize = 8;
-const REJECTION_BUDGET_MAX: usize = 16_384;
+/// A younger request was probably sent after the burst.
+const EVICTION_AGE_MIN: Duration = Duration::from_secs(1);
 /// Maximum wait of one request.
 const WAIT_MAX: Duration = Duration::from_secs(20);
-/// Also the interval at which a waiting connection answers pings.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A rejected request still goes to the subscribers of its topic, which can need other nodes.
 const REJECTIONS_MAX: u16 = 512;
 
@@ -62,7 +55,7 @@ pub struct PublishAdmission {
     pub permit: Option<WindowPermit>,
 }
 
-/// A decision, or the wait for it. The wait wakes its task every two seconds.
+/// A decision, or the wait for it.
 pub enum PublishTurn {
     Now(PublishAdmission),
     Later(BoxFuture<'static, PublishAdmission>),
@@ -72,16 +65,25 @@ pub enum PublishTurn {
 pub(crate) struct ShadowLimiter {
     shards: Vec<CongestionWindow>,
     rejections: CongestionWindow,
-    /// Counts the waiting clients.
-    waiting: Arc<PermitPool>,
     backlog: Mutex<Backlog>,
+    /// Wakes the oldest waiting client, to reject its request.
+    eviction: Notify,
 }
 
-#[derive(Default)]
-struct Backlog {
-    /// When a waiting fleet was seen first and last.
-    seen: Option<Range<Instant>>,
-    rejection_budget: usize,
+/// Counts a client as waiting until dropped.
+struct Waiter<'a>(&'a ShadowLimiter);
+
+impl<'a> Waiter<'a> {
+    fn new(limiter: &'a ShadowLimiter) -> Self {
+        limiter.backlog().record_arrival();
+        Self(limiter)
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.backlog().record_departure();
+    }
 }
 
 impl PublishAdmission {
@@ -116,8 +118,8 @@ impl ShadowLimiter {
                 REJECTIONS_MAX,
                 QueueOrder::Fifo,
             )),
-            waiting: PermitPool::new(usize::MAX),
             backlog: Mutex::default(),
+            eviction: Notify::new(),
         })
     }
 
@@ -126,47 +128,42 @@ impl ShadowLimiter {
         window.expect("the id is taken modulo the number of shards")
     }
 
-    async fn wait_for_turn(&self, shard: ShardId, waited: Duration) -> PublishAdmission {
-        let _counted = self.waiting.try_acquire();
-        let began = Instant::now();
-        let mut turn = Box::pin(self.window(shard).wait());
-        let mut pause = POLL_INTERVAL.checked_sub(waited).unwrap_or(POLL_INTERVAL);
+    async fn wait_for_turn(&self, shard: ShardId) -> PublishAdmission {
+        let _waiter = Waiter::new(self);
 
-        while began.elapsed() < WAIT_MAX {
-            let permit = timeout(pause, &mut turn).await;
-            let mut backlog = self.observe_backlog();
-            if let Ok(permit) = permit {
-                backlog.rejection_budget =
-                    REJECTION_BUDGET_MAX.min(backlog.rejection_budget + REJECTIONS_PER_ADMISSION);
-                return PublishAdmission::admitted(permit);
+        let permit = tokio::select! {
+            biased;
+            permit = self.window(shard).wait() => Some(permit),
+            () = self.wait_for_eviction() => None,
+            () = sleep(WAIT_MAX) => None,
+        };
+        let Some(permit) = permit else {
+            return PublishAdmission::rejected(self.rejections.wait().await);
+        };
+
+        let mut backlog = self.backlog();
+        backlog.record_turn();
+        if backlog.is_draining() {
+            for _ in 0..REJECTIONS_PER_TURN {
+                self.eviction.notify_one();
             }
-            pause = POLL_INTERVAL;
         }
-
-        drop(turn);
-        PublishAdmission::rejected(self.rejections.wait().await)
+        PublishAdmission::admitted(permit)
     }
 
-    /// Decides whether to reject a request that does not fit, instead of queuing it.
-    fn should_reject(&self, waited: Duration) -> bool {
-        let mut backlog = self.observe_backlog();
-        let is_overloaded = backlog
-            .seen
-            .as_ref()
-            .is_some_and(|seen| seen.end - seen.start >= BURST_MAX);
-        let rejects = is_overloaded && waited >= LATE_AFTER && backlog.rejection_budget > 0;
-        backlog.rejection_budget -= usize::from(rejects);
-        rejects
+    async fn wait_for_eviction(&self) {
+        let since = Instant::now();
+        loop {
+            self.eviction.notified().await;
+            if since.elapsed() >= EVICTION_AGE_MIN {
+                return self.backlog().record_turn();
+            }
+        }
     }
 
-    /// Records whether a fleet waits now.
-    fn observe_backlog(&self) -> MutexGuard<'_, Backlog> {
-        let now = Instant::now();
+    fn backlog(&self) -> MutexGuard<'_, Backlog> {
         let mut backlog = self.backlog.lock();
-        backlog.seen.take_if(|seen| now - seen.end >= BACKLOG_GAP);
-        if self.waiting.taken() >= FLEET_SIZE_MIN {
-            backlog.seen.get_or_insert(now..now).end = now;
-        }
+        backlog.observe(Instant::now());
         backlog
     }
 }
@@ -190,7 +187,8 @@ impl FleetRouter {
             return PublishTurn::Now(PublishAdmission::admitted(permit));
         }
 
-        if limiter.should_reject(waited)
+        if waited >= LATE_AFTER
+            && limiter.backlog().try_reject()
             && let Some(permit) = limiter.rejections.try_acquire()
         {
             return PublishTurn::Now(PublishAdmission::rejected(permit));
@@ -206,8 +204,6 @@ impl FleetRouter {
         }
 
         let limiter = Arc::clone(limiter);
-        PublishTurn::Later(Box::pin(async move {
-            limiter.wait_for_turn(shard, waited).await
-        }))
+        PublishTurn::Later(Box::pin(async move { limiter.wait_for_turn(shard).await }))
     }
 }

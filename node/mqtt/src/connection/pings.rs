@@ -1,9 +1,7 @@
-//! Answers pings during backpressure, so that a waiting client does not close its connection.
+//! Reads ahead during backpressure. This answers pings, so that a waiting client keeps its
+//! connection, and detects a closed socket.
 
-use std::{
-    pin::Pin,
-    task::{Context, Waker},
-};
+use std::{pin::Pin, task::Context};
 
 use tokio::io::ReadBuf;
 use umbel_core::time::Tick;
@@ -23,12 +21,10 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     /// Reads ahead and handles only PINGREQ. The other packets keep their order.
     pub(super) fn answer_pings(
         &mut self,
-        waker: &Waker,
+        cx: &mut Context<'_>,
         now: Tick,
         scratch: &mut [u8],
     ) -> Result<(), Close> {
-        // The session's timer repeats this call. A wake-up for each packet would cost more.
-        let cx = &mut Context::from_waker(Waker::noop());
         while self.partial.len() < READ_AHEAD_BYTES {
             let room = scratch.len().min(READ_AHEAD_BYTES - self.partial.len());
             let mut buffer = ReadBuf::new(scratch.get_mut(..room).unwrap_or_default());
@@ -40,7 +36,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             if bytes.is_empty() {
                 // The end of the stream is read again after the buffered packets are handled.
                 self.session.finish_input();
-                waker.wake_by_ref();
+                cx.waker().wake_by_ref();
                 break;
             }
             self.edge.counters.bytes_in.increment(bytes.len() as u64);

@@ -153,7 +153,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 Poll::Pending => {},
             }
             if self.session.wants_pings() {
-                self.answer_pings(cx.waker(), now, read)?;
+                self.answer_pings(cx, now, read)?;
             }
             has_resumed = !wants_input && self.session.wants_input();
             if is_idle && !has_resumed && self.out.is_empty() {

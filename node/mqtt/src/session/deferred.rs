@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use umbel_actors::{PublishAdmission, PublishTurn, ports::BoxFuture};
 use umbel_core::{
     message::Qos,
@@ -29,8 +29,9 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The AWS device SDKs disconnect if a PINGREQ is unanswered for three seconds.
-const PING_DELAY_MAX: Duration = Duration::from_millis(1_900);
+/// After this wait for admission, the connection reads ahead to find pings and a closed socket. G7
+/// allows one second.
+const READ_AHEAD_AFTER: Duration = Duration::from_millis(900);
 const SHED: RequestError = (ReasonCode::QuotaExceeded, LOW_MEMORY);
 const STALE: RequestError = (
     ReasonCode::ImplementationSpecificError,
@@ -135,19 +136,26 @@ impl Session {
             return self.on_publish(publish, PublishAdmission::default(), out);
         }
         let waited = Duration::from_millis(self.shadow_wait_ms.into());
-        let decision = match self.broker.admit(self.client(), &publish, waited) {
+        let mut decision = match self.broker.admit(self.client(), &publish, waited) {
             PublishTurn::Now(admission) => return self.on_publish(publish, admission, out),
             PublishTurn::Later(decision) => decision,
         };
 
         let is_confirmed = self.held.is_some();
         let since = Instant::now();
-        let wait = decision.map(move |admission| WaitResult::Admission {
-            admission,
-            waited: waited + since.elapsed(),
-            is_confirmed,
-        });
-        let answer_pings_from = since + PING_DELAY_MAX.saturating_sub(waited);
+        let answer_pings_from = since + READ_AHEAD_AFTER.saturating_sub(waited);
+        let wait = async move {
+            // The timer only wakes the connection.
+            let admission = match timeout_at(answer_pings_from, &mut decision).await {
+                Ok(admission) => admission,
+                Err(_elapsed) => decision.await,
+            };
+            WaitResult::Admission {
+                admission,
+                waited: waited + since.elapsed(),
+                is_confirmed,
+            }
+        };
         self.hold(publish, Box::pin(wait), Some(answer_pings_from));
         Ok(())
     }
@@ -203,7 +211,7 @@ impl Session {
             } => {
                 self.shadow_wait_ms = u16::try_from(waited.as_millis()).unwrap_or(u16::MAX);
                 // The search for pings may have read bytes that the confirmation does not cover.
-                if !is_confirmed || waited >= PING_DELAY_MAX {
+                if !is_confirmed || waited >= READ_AHEAD_AFTER {
                     self.held = None;
                 }
                 self.publish_or_hold(publish, Some(admission), out)

@@ -36,7 +36,7 @@ const HOLD: Duration = Duration::from_secs(10);
 /// Shards without an owner for this long are an outage and not overload. Their messages must not
 /// fill the window, and their publishers should try another node.
 const OUTAGE_AFTER: Duration = Duration::from_secs(8);
-/// Also the interval at which a waiting connection answers pings.
+/// Interval at which a waiting client checks whether backpressure still applies.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct Backpressure {

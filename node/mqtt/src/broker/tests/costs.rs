@@ -53,7 +53,7 @@ impl AsyncWrite for CountedWrites {
 
 const SUBSCRIBE: &[u8] = b"\x82\x06\0\x01\0\x01t\0";
 const PUBLISH: &[u8] = b"\x30\x04\0\x01tx";
-const SHADOW_UPDATE: &[u8] =
+pub(super) const SHADOW_UPDATE: &[u8] =
     b"\x32\x3d\0\x1b$aws/things/a/shadow/update\0\x01{\"state\":{\"reported\":{\"a\":1}}}";
 
 async fn exchange(client: &mut DuplexStream, packet: &[u8], response_bytes: usize) {
@@ -64,7 +64,7 @@ async fn exchange(client: &mut DuplexStream, packet: &[u8], response_bytes: usiz
         .unwrap();
 }
 
-async fn connect(node: &Node, id: u8, writes: &Arc<AtomicU64>) -> DuplexStream {
+pub(super) async fn connect(node: &Node, id: u8, writes: &Arc<AtomicU64>) -> DuplexStream {
     let (mut client, server) = tokio::io::duplex(1 << 16);
     let (input, output) = tokio::io::split(server);
     let peer = Peer {

@@ -1,17 +1,28 @@
 //! Slow owners cause backpressure or `rejected`, and no disconnect.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
-use tokio::time::sleep;
+use tokio::{
+    io::AsyncWriteExt as _,
+    time::{Instant, sleep},
+};
 use umbel_actors::PublishTurn;
 use umbel_core::{ids::DeviceId, message::Qos, overload::Cause};
 use umbel_storage::{ProposeError, memory::MemoryLedger, nodes::Boot};
 
 use super::{
+    costs,
     fixture::{Client, Fixture, ServerPacket, V3, connect_as},
     fleet::Node,
     homes::durable,
     net::{TestCluster, eventually},
+    wire,
 };
 use crate::broker::Broker;
 
@@ -61,14 +72,15 @@ async fn run_for(seconds: u64, clients: &mut [Client]) {
     }
 }
 
-/// Takes all permits of the devices' window, as requests to a slow owner do.
-pub(super) fn fill_window(broker: &Broker) -> Vec<PublishTurn> {
-    let device = DeviceId::parse("d0").expect("valid");
+fn admit(broker: &Broker, device: &str, waited: Duration) -> PublishTurn {
+    let device = DeviceId::parse(device).expect("valid");
     let fleet = broker.common.fleet().expect("attached");
-    let turns = std::iter::repeat_with(|| {
-        fleet.admit_shadow(&device.clone().into(), &device, Duration::ZERO)
-    });
-    turns
+    fleet.admit_shadow(&device.clone().into(), &device, waited)
+}
+
+/// Takes all permits of the devices' window, as requests to a slow owner do.
+pub(super) fn fill_window(broker: &Broker, device: &str) -> Vec<PublishTurn> {
+    std::iter::repeat_with(|| admit(broker, device, Duration::ZERO))
         .take_while(|turn| matches!(turn, PublishTurn::Now(_)))
         .collect()
 }
@@ -76,7 +88,7 @@ pub(super) fn fill_window(broker: &Broker) -> Vec<PublishTurn> {
 #[tokio::test(start_paused = true)]
 async fn a_fleet_gets_rejections_in_lasting_overload_and_apps_keep_their_share() {
     let (node, mut clients) = connect_devices(41).await;
-    let mut permits = fill_window(&node.broker);
+    let mut permits = fill_window(&node.broker, "d0");
     let mut app = clients.pop().expect("connected");
     for (device, client) in clients.iter_mut().enumerate() {
         assert_eq!(update(client, device), []);
@@ -114,7 +126,7 @@ async fn a_fleet_gets_rejections_in_lasting_overload_and_apps_keep_their_share()
 #[tokio::test(start_paused = true)]
 async fn a_single_burst_waits_and_loses_no_request() {
     let (node, mut clients) = connect_devices(40).await;
-    let permits = fill_window(&node.broker);
+    let permits = fill_window(&node.broker, "d0");
     for (device, client) in clients.iter_mut().enumerate() {
         update(client, device);
     }
@@ -185,11 +197,96 @@ async fn publishers_of_a_busy_shard_take_turns_and_stay_connected() {
 async fn a_persistent_session_gets_its_rejection_without_its_owner() {
     let (node, _) = connect_devices(0).await;
     let mut clients = [node.connect(connect_as("d0", V3).persistent()).await];
-    let _permits = fill_window(&node.broker);
+    let _permits = fill_window(&node.broker, "d0");
 
     update(&mut clients[0], 0);
     run_for(19, &mut clients).await;
     sleep(Duration::from_secs(2)).await;
 
     assert!(is_rejection(&clients[0].receive()));
+}
+
+#[tokio::test]
+async fn subscription_changes_outlast_a_busy_shard_and_keep_their_order() {
+    let net = TestCluster::new(2).await;
+    let mut clients = [net.connect(1, durable(&net.name_at(2, "device"))).await];
+    tokio::time::pause();
+    net.ledger.refuse(Some(ProposeError::Busy));
+    assert_eq!(clients[0].subscribe("a", Qos::AtLeastOnce), []);
+    run_for(10, &mut clients).await;
+
+    net.ledger.refuse(None);
+    assert_eq!(clients[0].unsubscribe("a"), []);
+    sleep(Duration::from_secs(2)).await;
+
+    assert_eq!(
+        clients[0].receive(),
+        [
+            ServerPacket::SubAck(1, vec![1]),
+            ServerPacket::UnsubAck(2, vec![0])
+        ]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_queue_of_an_overload_is_rejected_once_clients_stop_returning() {
+    let (node, _) = connect_devices(0).await;
+    let permits = fill_window(&node.broker, "d0");
+    let late_rejections = Arc::new(AtomicUsize::new(0));
+    let end = Instant::now() + Duration::from_secs(40);
+
+    // Each request takes 0.5 s, so one round of all clients takes ten seconds.
+    let clients = (0..permits.len() * 20).map(|_| {
+        let broker = Arc::clone(&node.broker);
+        let late_rejections = Arc::clone(&late_rejections);
+        tokio::spawn(async move {
+            while Instant::now() < end {
+                let admission = match admit(&broker, "d0", Duration::ZERO) {
+                    PublishTurn::Now(admission) => admission,
+                    PublishTurn::Later(turn) => turn.await,
+                };
+                if admission.is_rejected {
+                    assert!(
+                        Instant::now() > end,
+                        "each client gets its turns during overload"
+                    );
+                    late_rejections.fetch_add(1, Ordering::Relaxed);
+                    return;
+                }
+                for _ in 0..2 {
+                    admit(&broker, "d0", Duration::from_secs(10));
+                }
+                sleep(Duration::from_millis(500)).await;
+            }
+        })
+    });
+    let clients: Vec<_> = clients.collect();
+    drop(permits);
+    for client in clients {
+        client.await.expect("no panic");
+    }
+
+    assert!(late_rejections.load(Ordering::Relaxed) > 0);
+    assert!(
+        end.elapsed() < Duration::from_secs(5),
+        "{:?}",
+        end.elapsed()
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn g7_a_waiting_connection_notices_a_close_within_a_second() {
+    let node = wire::Node::start().await;
+    let _permits = fill_window(&node.broker, "a");
+
+    for waited_ms in [0, 500, 2_100, 4_500] {
+        let mut device = costs::connect(&node, b'a', &Arc::default()).await;
+        device.write_all(costs::SHADOW_UPDATE).await.expect("open");
+        sleep(Duration::from_millis(waited_ms)).await;
+        assert_eq!(node.broker.totals().connected, 1);
+
+        drop(device);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(node.broker.totals().connected, 0, "after {waited_ms} ms");
+    }
 }

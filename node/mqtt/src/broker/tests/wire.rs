@@ -313,7 +313,7 @@ async fn g6_packets_behind_a_waiting_shadow_request_survive_a_close_and_a_takeov
         matches!(packet, Incoming::SubAck(_)).then_some(())
     })
     .await;
-    let _permits = super::overload::fill_window(&node.broker);
+    let _permits = super::overload::fill_window(&node.broker, "d0");
     let connect = async || {
         let mut stream = TcpStream::connect(node.address).await.expect("it listens");
         stream.write_all(CONNECT).await.expect("open");
