@@ -3,9 +3,7 @@
 use std::{fmt::Write as _, fs, thread};
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Member, eventually, umbel};
-
-const GROUPS: usize = 500;
+use umbel_tests::{Cluster, Member, eventually, sized, umbel};
 
 fn count(node: &Member) -> Option<usize> {
     let page = node.get("/api/v1/groups?limit=1000")?;
@@ -16,8 +14,9 @@ fn count(node: &Member) -> Option<usize> {
 #[test]
 fn confirmed_resources_survive_a_meta_leader_kill_and_a_rerun_completes_apply() {
     let mut cluster = Cluster::start();
+    let groups = sized(150, 500);
     let mut text = String::new();
-    for n in 0..GROUPS {
+    for n in 0..groups {
         writeln!(
             text,
             "---\nkind: group\nname: g{n}\nspec: {{description: '{n}'}}"
@@ -55,11 +54,11 @@ fn confirmed_resources_survive_a_meta_leader_kill_and_a_rerun_completes_apply() 
     }
     let second = apply();
     assert_eq!(second.code, Some(0), "{second:?}");
-    assert_eq!(count(cluster.node(asked)), Some(GROUPS));
+    assert_eq!(count(cluster.node(asked)), Some(groups));
     cluster.node_mut(leader).start();
     for n in cluster.indices() {
         eventually(format!("node {n} has all of them"), || {
-            (count(cluster.node(n))? == GROUPS).then_some(())
+            (count(cluster.node(n))? == groups).then_some(())
         });
     }
 }

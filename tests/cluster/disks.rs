@@ -4,6 +4,7 @@ use std::{
     fs,
     path::Path,
     process::Command,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -12,6 +13,7 @@ use umbel_tests::{Cluster, Member, eventually, outcome};
 
 /// Long enough for elections and their consequences.
 const OBSERVATION_TIME: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum restarts of a node that exits, as a service manager would perform.
 const STARTS_MAX: usize = 6;
 
@@ -38,6 +40,7 @@ fn watch(cluster: &mut Cluster, odd: usize, devices: &[(String, u64)]) {
         if cluster.node(odd).is_running() && cluster.node(odd).has_exited() {
             cluster.node_mut(odd).kill();
         }
+        thread::park_timeout(POLL_INTERVAL);
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Node, Outcome, Session, eventually, request, umbel};
+use umbel_tests::{Cluster, Node, Outcome, Session, eventually, request, sized, umbel};
 
 const CAMERAS: &str = "
 kind: configuration
@@ -184,13 +184,18 @@ fn faulty(devices: &[usize]) -> usize {
     devices.iter().filter(|n| is_faulty(**n)).count()
 }
 
+/// Returns the number of devices in a share of the fleet.
+fn percent(share: usize) -> usize {
+    sized(200, 1_000) * share / 100
+}
+
 #[test]
 fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_back() {
     let node = Node::with(&[("UMBEL__CONFIGURATIONS__DEVICES_PER_SECOND", "100000")]);
     let fleet = Fleet::new(node.at.http, node.at.mqtt);
-    fleet.connect(0..1000);
+    fleet.connect(0..percent(100));
     fleet.apply(CAMERAS);
-    fleet.all_run("v1.0", 1000);
+    fleet.all_run("v1.0", percent(100));
     let stages = "
   rate: unlimited
   stages:
@@ -208,19 +213,19 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
     let told = eventually("two stages have received the version", || {
         let mut told = fleet.did("v1.1");
         told.dedup();
-        (told.len() == 400).then_some(told)
+        (told.len() == percent(40)).then_some(told)
     });
     let failed = faulty(&told);
     fleet.wait_for_state(
         "faster",
         "paused",
         &[
-            ("waiting", 600),
-            ("succeeded", 400 - failed),
+            ("waiting", percent(60)),
+            ("succeeded", percent(40) - failed),
             ("failed", failed),
         ],
     );
-    fleet.all_run("v1.1", 400 - failed);
+    fleet.all_run("v1.1", percent(40) - failed);
     let listed = fleet
         .ctl(
             &["rollout", "executions", "faster", "--status", "failed"],
@@ -240,26 +245,26 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
     fleet.wait_for_state(
         "faster",
         "rolled_back",
-        &[("reverted", 400), ("canceled", 600)],
+        &[("reverted", percent(40)), ("canceled", percent(60))],
     );
-    fleet.all_run("v1.0", 1000);
+    fleet.all_run("v1.0", percent(100));
     assert!(
-        fleet.did("v1.1").len() < 400 + 3 * failed,
+        fleet.did("v1.1").len() < percent(40) + 3 * failed,
         "a device that failed is asked again and again"
     );
     assert!(fleet.did("v1.1").iter().all(|n| told.contains(n)));
     let all = fleet
         .ctl(&["rollout", "executions", "faster", "--all"], 0)
         .out;
-    assert_eq!(all.matches("cam-").count(), 1000);
+    assert_eq!(all.matches("cam-").count(), percent(100));
 }
 
 #[test]
 fn a_reboot_stops_at_its_gate_and_reaches_devices_that_were_offline() {
     let node = Node::start();
     let fleet = Fleet::new(node.at.http, node.at.mqtt);
-    fleet.connect(100..1000);
-    for n in 0..100 {
+    fleet.connect(percent(10)..percent(100));
+    for n in 0..percent(10) {
         let made = node.http(
             "PUT",
             &format!("/api/v1/devices/cam-{n}"),
@@ -277,25 +282,35 @@ fn a_reboot_stops_at_its_gate_and_reaches_devices_that_were_offline() {
     fleet.apply(&rollout("reboot", "{command: {name: reboot}}", stages));
     let stopped = fleet.ctl(&["rollout", "status", "reboot", "--wait"], 3).out;
     assert!(
-        stopped.contains("600 waiting") && stopped.contains("BUSY: it records"),
+        stopped.contains(&format!("{} waiting", percent(60)))
+            && stopped.contains("BUSY: it records"),
         "{stopped}"
     );
     let refused = fleet.ctl(&["rollout", "rollback", "reboot"], 3).error;
     assert!(refused.contains("cannot be undone"), "{refused}");
 
     fleet.ctl(&["rollout", "advance", "reboot"], 0);
+    let failed = percent(90) / 20;
     fleet.wait_for_state(
         "reboot",
         "running",
-        &[("queued", 100), ("succeeded", 855), ("failed", 45)],
+        &[
+            ("queued", percent(10)),
+            ("succeeded", percent(90) - failed),
+            ("failed", failed),
+        ],
     );
-    fleet.connect(0..100);
-    fleet.wait_for_state("reboot", "done", &[("succeeded", 950), ("failed", 50)]);
+    fleet.connect(0..percent(10));
+    fleet.wait_for_state(
+        "reboot",
+        "done",
+        &[("succeeded", percent(95)), ("failed", percent(5))],
+    );
     let mut rebooted = fleet.did("reboot");
     // A device that subscribes while its command is in flight, and responds slowly, may receive it
     // twice.
-    rebooted.dedup_by(|one, other| one == other && *one < 100);
-    assert_eq!(rebooted, (0..1000).collect::<Vec<_>>());
+    rebooted.dedup_by(|one, other| one == other && *one < percent(10));
+    assert_eq!(rebooted, (0..percent(100)).collect::<Vec<_>>());
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod delay_proxy;
 mod deploy;
 mod events;
 mod https;
+mod load;
 mod member;
 mod mqtt;
 mod node;
@@ -34,6 +35,7 @@ pub use delay_proxy::DelayProxy;
 pub use deploy::{check_metric_labels, deploy};
 pub use events::Events;
 pub use https::{Exchange, Https};
+pub use load::sized;
 pub use member::Member;
 pub use mqtt::{RawMqtt, connect_packet, framed};
 pub use node::{Endpoints, Node};
@@ -52,8 +54,8 @@ pub use umbel_testbed::{
     http::{HttpResponse, request},
 };
 
-/// The timeout for every wait, sized for a busy machine.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Ends a wait that hangs. It exceeds the timeouts of the product, so that a retry can succeed.
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Polls `state` until it returns a value. `why` describes the condition in the timeout message.
 pub fn eventually<T>(why: impl Display, mut state: impl FnMut() -> Option<T>) -> T {

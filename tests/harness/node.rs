@@ -53,7 +53,7 @@ impl Node {
         Self::with_program(program("umbel"), settings)
     }
 
-    /// Starts a node that has the feature `kafka-tls`. `.ci/system` builds that program.
+    /// Starts a node that has the feature `kafka-tls`. `.ci/release` builds that program.
     pub fn with_kafka_tls() -> Self {
         Self::with_program(program("umbel").with_file_name("umbel-kafka-tls"), &[])
     }

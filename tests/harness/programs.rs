@@ -20,6 +20,7 @@ pub type Output = String;
 pub fn program(name: &str) -> PathBuf {
     // Every test that opens connections comes here first, and parallel tests share the limit.
     umbel_testbed::raise_file_limit().unwrap();
+    crate::load::wait_for_cpu();
     let test = env::current_exe().unwrap();
     let path = test.ancestors().nth(2).unwrap().join(name);
     assert!(

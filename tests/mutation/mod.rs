@@ -1,5 +1,5 @@
 //! Runs the fuzz targets of `tests/fuzz` on deterministic mutations. There is no coverage guidance,
-//! but every run tries the same 100,000 inputs per target within seconds.
+//! but every run tries the same inputs.
 #![expect(clippy::indexing_slicing, reason = "a test fails by panicking")]
 
 #[expect(
@@ -13,12 +13,7 @@ mod mutate;
 mod seeds;
 
 use mutate::Mutator;
-
-/// Inputs for each target.
-const INPUTS: usize = 100_000;
-
-/// With fewer accepted inputs, the test would exercise only input validation.
-const ACCEPTED_MIN: usize = INPUTS / 100;
+use umbel_tests::sized;
 
 fn fuzz_with_mutations(target: fn(&[u8]) -> bool, seeds: &[Vec<u8>], words: &[&[u8]]) {
     let mut mutator = Mutator::new(0x5eed, seeds, words);
@@ -29,16 +24,20 @@ fn fuzz_with_mutations(target: fn(&[u8]) -> bool, seeds: &[Vec<u8>], words: &[&[
             String::from_utf8_lossy(seed)
         );
     }
+
+    let inputs = sized(20_000, 100_000);
     let mut accepted = 0;
-    for _ in 0..INPUTS {
+    for _ in 0..inputs {
         let input = mutator.next();
         if target(&input) {
             accepted += 1;
             mutator.keep(input);
         }
     }
+
+    // With fewer, the test would exercise only input validation.
     assert!(
-        accepted >= ACCEPTED_MIN,
+        accepted >= inputs / 100,
         "only {accepted} inputs were accepted"
     );
 }

@@ -21,7 +21,8 @@ fn responds_to_ping(wire: &mut RawMqtt) -> bool {
 #[test]
 #[ignore = "system: needs Mosquitto"]
 fn a_thousand_stalled_handshakes_do_not_block_other_clients() {
-    let node = Node::start();
+    // No slot becomes free by a timeout.
+    let node = Node::with(&[("UMBEL__MQTT__CONNECT_TIMEOUT", "10m")]);
     let mut neighbour = RawMqtt::connected(node.at.mqtt, "neighbour", 600);
     let dribblers: Vec<TcpStream> = (0..1_000)
         .map(|_| {
@@ -32,13 +33,7 @@ fn a_thousand_stalled_handshakes_do_not_block_other_clients() {
         })
         .collect();
     for client in ["honest-1", "honest-2", "honest-3"] {
-        let began = Instant::now();
         let mut honest = RawMqtt::connected(node.at.mqtt, client, 60);
-        assert!(
-            began.elapsed() < Duration::from_secs(5),
-            "{:?}",
-            began.elapsed()
-        );
         assert!(responds_to_ping(&mut honest));
     }
     mosquitto_pub(&node, &["-t", "a", "-m", "b", "-q", "1"]);

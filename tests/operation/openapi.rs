@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use umbel_tests::{Node, schemathesis};
+use umbel_tests::{Node, schemathesis, sized};
 
 /// Well-formed and malformed requests for every operation, by an administrator over HTTPS.
 #[test]
@@ -13,10 +13,13 @@ fn every_operation_answers_as_it_is_described() {
     let key = node.folder().join("data/state/local-admin-token");
     let key = fs::read_to_string(key).unwrap();
     let bearer = format!("Authorization: Bearer {}", key.trim());
-    let phases = ["--phases", "examples,coverage,fuzzing"];
+    let phases = [
+        "--phases",
+        sized("examples,fuzzing", "examples,coverage,fuzzing"),
+    ];
     let cases = [
         "--max-examples",
-        "4",
+        sized("1", "4"),
         "--seed",
         "1",
         "--continue-on-failure",

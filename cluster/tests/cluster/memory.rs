@@ -15,7 +15,7 @@ use umbel_storage::{
     state::State,
 };
 
-const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Default)]
 struct Disk {

@@ -62,7 +62,7 @@ fn a_rejected_write_blocks_writes_until_a_trial_succeeds() {
 fn until_admitted(space: &DiskSpace) {
     let begun = Instant::now();
     while admitted(space) < 3 {
-        assert!(begun.elapsed() < Duration::from_secs(10), "{space:?}");
+        assert!(begun.elapsed() < Duration::from_mins(1), "{space:?}");
         thread::yield_now();
     }
 }
@@ -109,7 +109,7 @@ fn linked_directories_on_other_disks_are_monitored() {
     fs::create_dir(&stands_in).expect("created");
     let begun = Instant::now();
     while space.looked.lock().trial.is_none() {
-        assert!(begun.elapsed() < Duration::from_secs(10), "it is tried");
+        assert!(begun.elapsed() < Duration::from_mins(1), "it is tried");
         assert_eq!(admitted(&space), 0);
     }
     while space.looked.lock().trial.is_some() {

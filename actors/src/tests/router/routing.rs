@@ -325,7 +325,7 @@ async fn a_hung_commit_returns_unknown_and_may_still_be_applied() {
     assert_eq!(get(&net, 2, "e").await, 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_to_a_leaderless_shard_time_out_and_then_fail_fast() {
     let net = TestCluster::new(2).await;
     let epoch = net

@@ -281,7 +281,7 @@ fn seeds() -> std::ops::Range<u64> {
 
 /// G6, G7, G8, F3, F4: epochs are unique, at most one connection is open, wills are published once
 /// and only when due, and presence converges.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn random_faults_leave_presence_converged_and_wills_published_once() {
     let mut looked = (0, 0, 0);
     for seed in seeds() {

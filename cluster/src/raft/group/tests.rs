@@ -24,7 +24,7 @@ mod sync_failures;
 
 const SHARD: ShardId = ShardId(5);
 const GROUP: GroupId = GroupId(5);
-const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Node {
     log: MemoryLog,

@@ -47,7 +47,7 @@ pub(crate) async fn three_node_cluster() -> (TestCluster, [NodeId; 3]) {
     (world, all)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn changes_and_history_replicate_to_all_nodes() {
     let (mut world, all) = three_node_cluster().await;
     let catalogs = all.map(|id| world.at(id).meta.catalog());
@@ -103,7 +103,7 @@ async fn changes_and_history_replicate_to_all_nodes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn catch_up_sees_all_acknowledged_changes() {
     let (mut world, all) = three_node_cluster().await;
     let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
@@ -133,7 +133,7 @@ async fn catch_up_sees_all_acknowledged_changes() {
 }
 
 /// G1: acknowledged changes survive a leader change.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
     const CHANGES: usize = 500;
     let (mut world, all) = three_node_cluster().await;
@@ -182,7 +182,7 @@ async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
     assert_eq!(catalog.read(Catalog::len), CHANGES);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn deleting_a_user_cascades_in_one_change() {
     let (world, all) = three_node_cluster().await;
     let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
@@ -211,7 +211,7 @@ async fn deleting_a_user_cascades_in_one_change() {
     assert_eq!(next, Outcome::Created(revision + 4));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn one_encryption_key_is_shared_across_joins_and_failovers() {
     let (mut world, all) = three_node_cluster().await;
     let [one, two, three] = all.map(|id| world.at(id).meta.catalog());

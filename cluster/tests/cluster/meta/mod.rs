@@ -19,7 +19,7 @@ use umbel_core::{
 };
 use umbel_storage::log::{GroupId, GroupLog as _};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_join_get_every_shard_and_the_same_map() {
     let mut world = TestCluster::bootstrap().await;
     let all = [NodeId(1), world.join(2).await, world.join(3).await];
@@ -53,7 +53,7 @@ async fn nodes_that_join_get_every_shard_and_the_same_map() {
 }
 
 /// G12, F28: a drained node gives away everything; one that is removed does not come back, and its id is never used again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_drained_node_holds_nothing_and_a_removed_one_is_gone() {
     let mut world = TestCluster::bootstrap().await;
     let (two, three) = (world.join(2).await, world.join(3).await);
@@ -93,7 +93,7 @@ async fn a_drained_node_holds_nothing_and_a_removed_one_is_gone() {
 }
 
 /// A removed node stops voting immediately, and a group of two needs both voters.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_needed_for_quorum_is_not_removed_even_with_force() {
     let mut world = TestCluster::bootstrap().await;
     let one = NodeId(1);
@@ -121,7 +121,7 @@ async fn a_node_needed_for_quorum_is_not_removed_even_with_force() {
 }
 
 /// `umbel ctl drain --wait` immediately reads from the node that it sent the command to.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_command_is_visible_on_the_submitting_node() {
     let mut world = TestCluster::bootstrap().await;
     let all = [NodeId(1), world.join(2).await, world.join(3).await];
@@ -142,7 +142,7 @@ async fn a_command_is_visible_on_the_submitting_node() {
 }
 
 /// F28: the meta leader dies during a rebalance, and the next leader completes it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_move_is_finished_by_the_next_leader() {
     let mut world = TestCluster::bootstrap().await;
     let (two, three) = (world.join(2).await, world.join(3).await);
@@ -174,7 +174,7 @@ async fn an_interrupted_move_is_finished_by_the_next_leader() {
 }
 
 /// A peer forwards the address report of a node that cannot reach the leader.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_new_address_of_a_node_reaches_a_leader_that_it_cannot_reach() {
     let mut world = TestCluster::bootstrap().await;
     let all = [NodeId(1), world.join(2).await, world.join(3).await];
@@ -194,7 +194,7 @@ async fn the_new_address_of_a_node_reaches_a_leader_that_it_cannot_reach() {
 }
 
 /// T33: a token admits one key, and a retry with that key is idempotent.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_token_admits_one_node_and_survives_a_lost_response() {
     let world = TestCluster::bootstrap().await;
     let meta = &world.at(NodeId(1)).meta;
@@ -236,7 +236,7 @@ async fn a_token_admits_one_node_and_survives_a_lost_response() {
 
 /// F28: a canceled or in-doubt decision may still commit. The next one must see it, or two nodes
 /// get the same ID.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_canceled_decision_is_visible_to_the_next_one() {
     let world = TestCluster::bootstrap().await;
     let first = world.at(NodeId(1));

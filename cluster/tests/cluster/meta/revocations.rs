@@ -44,7 +44,7 @@ async fn all_refuse(stores: &[RevocationStore], count: usize) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn revocations_reach_existing_and_new_nodes() {
     let (mut world, all) = three_node_cluster().await;
     let stores = all.map(|id| world.at(id).meta.revocations());
@@ -73,7 +73,7 @@ async fn revocations_reach_existing_and_new_nodes() {
 }
 
 /// G1: acknowledged revocations survive a leader change.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_revocations_survive_a_leader_failure() {
     let (mut world, all) = three_node_cluster().await;
     until("a leader is elected", || world.leader().is_some()).await;

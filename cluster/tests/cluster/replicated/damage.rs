@@ -22,7 +22,7 @@ fn quarantined(world: &TestCluster, id: u64) -> Option<String> {
 const NOT_A_VOTE: &[u8] = b"\x01\xff\xff\xff";
 const OF_A_NEWER_RELEASE: &[u8] = b"\x77 whatever it means";
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f14_a_damaged_replica_is_restored_from_peers() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
@@ -46,7 +46,7 @@ async fn f14_a_damaged_replica_is_restored_from_peers() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f15_damaged_replicas_are_kept_without_an_intact_quorum() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
@@ -69,7 +69,7 @@ async fn f15_damaged_replicas_are_kept_without_an_intact_quorum() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f27_data_of_a_newer_release_quarantines_the_replica_and_is_kept() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;

@@ -69,7 +69,7 @@ async fn roll_back_follower(older: impl FnOnce(&mut TestCluster, u64) -> Disk, w
     assert_eq!(world.get(next, SHARD, "a").as_deref(), Some("acknowledged"));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f16_a_disk_restored_to_an_older_copy_may_not_vote_until_it_has_caught_up() {
     let older = |world: &mut TestCluster, id: u64| {
         let disk = world.disk(id);
@@ -81,13 +81,13 @@ async fn f16_a_disk_restored_to_an_older_copy_may_not_vote_until_it_has_caught_u
     roll_back_follower(older, false).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f16_a_wiped_disk_under_an_old_name_may_not_vote_until_it_has_caught_up() {
     roll_back_follower(|_, _| Disk::default(), true).await;
 }
 
 /// The disk predates the other members, so it lists this node as the sole voter.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f16_a_disk_from_before_the_others_does_not_let_its_node_serve_alone() {
     let mut world = TestCluster::new(1, 1).await;
     world.put(SHARD, "a", "old").await;
@@ -156,7 +156,7 @@ async fn f16_a_disk_from_before_the_others_does_not_let_its_node_serve_alone() {
 }
 
 /// A rolled-back sole voter resumes after confirming that no peer has a replica.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f16_a_rolled_back_sole_voter_resumes_if_no_peer_has_a_replica() {
     let mut world = TestCluster::new(1, 1).await;
     world.put(SHARD, "a", "old").await;

@@ -8,14 +8,14 @@ use umbel_storage::{Ledger, ProposeError, Table, Write};
 
 use super::fixture::{SHARD, TestCluster, node, until, within};
 
-/// Two election timeouts of the default settings, and what a busy machine adds.
+/// Two election timeouts of the default settings, and the interval of the checks.
 const TWO_ELECTIONS: Duration = Duration::from_millis(1800 + 300);
 
 fn put(key: &str) -> Vec<Write> {
     vec![Write::put(Table::Device, key, b"late".to_vec())]
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f9_a_minority_owner_rejects_writes_and_the_quorum_continues() {
     let world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
@@ -55,7 +55,7 @@ async fn f9_a_minority_owner_rejects_writes_and_the_quorum_continues() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f9_a_full_partition_stops_service_and_heals_automatically() {
     let world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
@@ -71,7 +71,7 @@ async fn f9_a_full_partition_stops_service_and_heals_automatically() {
     world.put(SHARD, "a", "2").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f10_a_follower_that_cannot_send_causes_no_election() {
     let world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
@@ -92,7 +92,7 @@ async fn f10_a_follower_that_cannot_send_causes_no_election() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f10_a_follower_that_cannot_receive_causes_no_election() {
     let world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
@@ -113,7 +113,7 @@ async fn f10_a_follower_that_cannot_receive_causes_no_election() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f10_an_owner_that_cannot_receive_steps_down() {
     let world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
@@ -135,7 +135,7 @@ async fn f10_an_owner_that_cannot_receive_steps_down() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f10_an_owner_that_cannot_send_is_replaced() {
     let world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
@@ -152,7 +152,7 @@ async fn f10_an_owner_that_cannot_send_is_replaced() {
     world.wait_for_value(owner, SHARD, "a", "1").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f5_quorum_loss_stops_service_without_data_loss() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
@@ -183,7 +183,7 @@ async fn f5_quorum_loss_stops_service_without_data_loss() {
 }
 
 /// F12, G9: the owner has disk space, but both followers are full.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f12_where_most_members_are_full_writes_are_refused_and_do_not_hang() {
     let mut world = TestCluster::new(3, 2).await;
     world.put(SHARD, "a", "1").await;
@@ -219,7 +219,7 @@ async fn f12_where_most_members_are_full_writes_are_refused_and_do_not_hang() {
 }
 
 /// F12: a fleet writes onto three equal disks, which are full at the same time.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f12_where_every_disk_is_full_a_new_owner_still_serves_reads() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
@@ -244,7 +244,7 @@ async fn f12_where_every_disk_is_full_a_new_owner_still_serves_reads() {
     world.put(SHARD, "a", "3").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f12_where_every_disk_is_full_shards_stay_with_their_owners() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
@@ -261,7 +261,7 @@ async fn f12_where_every_disk_is_full_shards_stay_with_their_owners() {
 }
 
 /// F12: two disks are completely full, so a new owner could not commit its first entry.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f12_a_full_owner_keeps_serving_reads_if_no_quorum_has_space() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;

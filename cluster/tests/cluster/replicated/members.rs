@@ -15,7 +15,7 @@ use umbel_storage::{Ledger, Nodes as _, ProposeError, Reachability, Table, Write
 
 use super::fixture::{SHARD, TestCluster, node, set, until, within};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_transfer_keeps_everything_and_waits_for_no_lease() {
     let world = TestCluster::new(3, 1).await;
     let mut gaps = Vec::new();
@@ -40,7 +40,7 @@ async fn a_transfer_keeps_everything_and_waits_for_no_lease() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_transfer_to_an_unreachable_node_changes_nothing() {
     let mut world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
@@ -57,7 +57,7 @@ async fn a_transfer_to_an_unreachable_node_changes_nothing() {
     world.put(SHARD, "a", "2").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn transfers_under_load_lose_and_duplicate_no_writes() {
     let world = Arc::new(TestCluster::new(3, 1).await);
     let stop = Arc::new(AtomicBool::new(false));
@@ -104,7 +104,7 @@ async fn transfers_under_load_lose_and_duplicate_no_writes() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f28_membership_changes_under_writes_and_the_owner_leaves_last() {
     let mut world = TestCluster::new(3, 1).await;
     world.boot(4).await;
@@ -150,7 +150,7 @@ async fn f28_membership_changes_under_writes_and_the_owner_leaves_last() {
 
 /// A node that just started cannot be elected yet, so the shard must stay with its owner until
 /// then.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_shard_is_not_given_away_to_a_node_that_cannot_be_elected_yet() {
     let mut world = TestCluster::new(3, 1).await;
     for _ in 0..4 {
@@ -183,7 +183,7 @@ fn eager_snapshots(config: &mut Config) {
     config.changes.lag_entries = 8;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f32_a_late_replica_gets_a_snapshot_though_its_stream_breaks() {
     let mut world = TestCluster::with(3, 1, eager_snapshots).await;
     let large = "x".repeat(100_000);
@@ -229,7 +229,7 @@ async fn f32_a_late_replica_gets_a_snapshot_though_its_stream_breaks() {
     assert_eq!(value.as_ref(), Some(&large));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_meta_group_is_a_group_like_any_other() {
     let mut world = TestCluster::new(1, 2).await;
     let (_, term) = world.wait_for_owner(ShardId::META).await;
@@ -270,7 +270,7 @@ async fn the_meta_group_is_a_group_like_any_other() {
 }
 
 /// A stale hint can route a backup to a non-owner, which may lack acknowledged writes.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn g1_only_the_owner_exports_a_snapshot_with_all_acknowledged_writes() {
     let world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;

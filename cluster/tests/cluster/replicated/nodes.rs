@@ -5,7 +5,7 @@ use umbel_storage::Nodes;
 
 use super::fixture::{SHARD, TestCluster, node, until};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_replica_learns_the_shard_owner() {
     let mut world = TestCluster::new(3, 4).await;
     world.boot(4).await;

@@ -1,14 +1,13 @@
-//! CPU starvation. All nodes share the test's single thread, so they stall together.
+//! CPU starvation. All nodes share the test's clock, so they stall together.
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{advance, sleep};
 
 use super::fixture::{SHARD, TestCluster};
 
-#[expect(clippy::disallowed_methods, reason = "blocks all nodes on purpose")]
 async fn stall_all_nodes(span: Duration) {
-    std::thread::sleep(span);
+    advance(span).await;
     sleep(Duration::from_millis(50)).await;
 }
 
@@ -22,7 +21,7 @@ async fn overloaded() -> TestCluster {
     world
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn f22_an_owner_keeps_its_term_through_a_silence_that_overload_explains() {
     let world = overloaded().await;
     let before = world.wait_for_owner(SHARD).await;
@@ -32,7 +31,7 @@ async fn f22_an_owner_keeps_its_term_through_a_silence_that_overload_explains() 
     assert_eq!(world.wait_for_owner(SHARD).await, before);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn f22_overloaded_nodes_still_replace_an_owner_that_died() {
     let mut world = overloaded().await;
     let (owner, _) = world.wait_for_owner(SHARD).await;

@@ -8,7 +8,7 @@ use umbel_storage::{Ledger, Table, Write};
 
 use super::fixture::{SHARD, TestCluster, node, set, until};
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn g1_an_acknowledged_write_is_on_every_replica() {
     let world = TestCluster::new(3, 2).await;
     world.put(SHARD, "a", "1").await;
@@ -20,7 +20,7 @@ async fn g1_an_acknowledged_write_is_on_every_replica() {
     assert!(!members.joint && members.learners.is_empty());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f1_acknowledged_writes_survive_an_owner_crash() {
     let mut world = TestCluster::new(3, 1).await;
     for round in 0..3 {
@@ -44,7 +44,7 @@ async fn f1_acknowledged_writes_survive_an_owner_crash() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f11_writes_commit_when_the_round_trip_exceeds_a_heartbeat() {
     let world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
@@ -64,7 +64,7 @@ async fn f11_writes_commit_when_the_round_trip_exceeds_a_heartbeat() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f2_a_killed_follower_is_no_reason_for_errors_or_elections() {
     let mut world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
@@ -94,7 +94,7 @@ async fn f2_a_killed_follower_is_no_reason_for_errors_or_elections() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_resumes_after_a_full_restart() {
     let mut world = TestCluster::new(3, 2).await;
     world.put(SHARD, "a", "1").await;
@@ -115,7 +115,7 @@ async fn a_cluster_resumes_after_a_full_restart() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f12_an_owner_with_a_full_disk_transfers_its_shards() {
     let mut world = TestCluster::new(3, 2).await;
     world.put(SHARD, "a", "1").await;
@@ -131,7 +131,7 @@ async fn f12_an_owner_with_a_full_disk_transfers_its_shards() {
     world.wait_for_value(owner, SHARD, "a", "2").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn f12_a_full_follower_rejects_entries_and_catches_up_later() {
     let mut world = TestCluster::new(3, 1).await;
     let (owner, _) = world.wait_for_owner(SHARD).await;
@@ -154,7 +154,7 @@ async fn f12_a_full_follower_rejects_entries_and_catches_up_later() {
 }
 
 /// Settings that differ, as while an operator changes them node by node.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn g2_the_lease_is_limited_by_the_followers_election_timeout() {
     let patient = |config: &mut Config| {
         let (min, max) = if config.node == node(1) {

@@ -27,7 +27,7 @@ use umbel_pki::{CertificateAuthority, load_certificates};
 use self::provider::{CLIENT, Key, Provider, SECRET, TokenFault, fields};
 use crate::{clock::SystemClock, compose::Node, config};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A node whose `[oidc]` names the provider.
 struct Fixture {

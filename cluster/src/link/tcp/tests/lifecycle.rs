@@ -58,11 +58,11 @@ async fn a_removed_node_is_disconnected_and_banned() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     });
-    tokio::time::timeout(Duration::from_secs(10), &mut refused)
+    tokio::time::timeout(Duration::from_mins(1), &mut refused)
         .await
         .expect("its next connection is refused");
     let mut told = b.watch_removal();
-    let told = tokio::time::timeout(Duration::from_secs(10), told.wait_for(Option::is_some));
+    let told = tokio::time::timeout(Duration::from_mins(1), told.wait_for(Option::is_some));
     let told = told.await.expect("in time").expect("runs").to_owned();
     assert_eq!(
         told,

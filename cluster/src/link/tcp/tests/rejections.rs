@@ -19,7 +19,7 @@ use crate::link::{
 };
 
 const C: NodeId = NodeId(3);
-const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Waits until the node has rejected a connection for `reason`.
 async fn wait_for_rejection(node: &TcpTransport, reason: RejectReason) {

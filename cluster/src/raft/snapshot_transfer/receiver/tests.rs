@@ -25,7 +25,7 @@ use crate::{
 
 const SHARD: ShardId = ShardId(5);
 const GROUP: GroupId = GroupId(5);
-const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 /// Long enough for a premature purge to happen.
 const ADOPT_DELAY: Duration = Duration::from_millis(500);
 

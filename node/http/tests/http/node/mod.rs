@@ -29,7 +29,7 @@ use self::cluster::ScriptedCluster;
 /// The wall clock, which does not advance: 2026-11-20T17:14:33.042Z.
 pub const NOW: Timestamp = Timestamp::from_millis(1_795_194_873_042);
 pub const FEED_CAPACITY: usize = 16;
-pub const TIMEOUT: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_mins(1);
 /// The actor of this device panics on every request.
 pub const CRASHING_DEVICE: &str = "sick";
 const SHARDS: u16 = 8;

@@ -350,7 +350,7 @@ async fn a_message_waits_for_the_next_owner_and_later_ones_wait_behind_it() {
     assert_eq!(payloads, ["1", "2", "3"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_publish_to_a_leaderless_shard_times_out() {
     let net = TestCluster::new(2).await;
     let name = net.name_at(2, "reader");

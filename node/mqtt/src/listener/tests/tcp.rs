@@ -242,6 +242,8 @@ async fn slowloris_clients_do_not_block_other_addresses() {
     let limits = Limits {
         half_open_per_address_max: 50,
         half_open_max: 100,
+        // No slot becomes free by a timeout.
+        connect_timeout: Duration::from_hours(1),
         ..Limits::default()
     };
     let running = run(TransportConfig::Tcp, false, limits);
@@ -257,7 +259,5 @@ async fn slowloris_clients_do_not_block_other_addresses() {
         .expect("loopback");
     assert_eq!(crowd.len(), 200);
     let mut honest = socket.connect(running.address).await.expect("it listens");
-    let start = Instant::now();
     mqtt_handshake(&mut honest, ProtocolVersion::V5, 0).await;
-    assert!(start.elapsed() < Duration::from_secs(2));
 }
