@@ -166,6 +166,13 @@ impl LocalFleet {
         Some(view.record.epoch)
     }
 
+    /// The epoch of a client's session, if this node owns the client. Does not wait for the recovery.
+    pub fn session_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
+        let shard = self.shard(client);
+        shard.owned_term().ok()?;
+        Some(shard.rows().device(client).ok()??.session?.epoch)
+    }
+
     /// Returns the given shards, if this node owns all of them.
     pub(crate) fn owned(&self, shards: &[ShardId]) -> Result<Vec<Arc<Shard>>, Refused> {
         shards

@@ -80,8 +80,7 @@ impl FleetPort for FleetRouter {
     }
 
     fn current_epoch(&self, client: &ClientId) -> Option<SessionEpoch> {
-        let view = self.local().client(client).ok()??;
-        Some(view.record.session.as_ref()?.epoch)
+        self.local().session_epoch(client)
     }
 
     fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {

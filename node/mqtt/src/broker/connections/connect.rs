@@ -306,7 +306,11 @@ impl Connections {
             }
             let goes_on = opened.session_present && known.is_proxy() && link.is_some();
             if goes_on && !state.ended {
-                // The new connection inherits the in-flight QoS 2 messages.
+                // The new connection inherits the in-flight QoS 2 messages, unless a connection in between
+                // may have released their identifiers.
+                if known.epoch().0 + 1 < epoch.0 {
+                    state.inbound.clear();
+                }
                 known.attach(&mut state, epoch, Box::new(connection));
                 state.link = link;
                 drop(state);

@@ -1,9 +1,18 @@
 //! QoS 2 messages take effect once, despite crashes and takeovers.
 
-use umbel_core::message::Qos;
+use umbel_core::{
+    ids::{ClientId, NodeId},
+    message::Qos,
+};
 
 use super::fixture::{Fixture, ServerPacket, V5, connect_as};
-use crate::packet::Packet;
+use crate::{
+    broker::peers::{
+        PeerRequest,
+        home::{ConnectionRef, SessionRequest},
+    },
+    packet::Packet,
+};
 
 #[tokio::test]
 async fn a_released_message_resumes_with_pubrel_after_a_crash() {
@@ -118,4 +127,34 @@ async fn a_take_over_while_an_exactly_once_message_commits_has_one_effect() {
     assert_eq!(newer.receive(), [ServerPacket::PubRec(1, 0)]);
     assert_eq!(newer.pubrel(1), [ServerPacket::PubComp(1, 0)]);
     assert_eq!(reader.messages().len(), 1);
+}
+
+#[tokio::test]
+async fn a_late_request_of_an_old_gateway_does_not_occupy_a_released_identifier() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
+    reader.subscribe("a", Qos::AtMostOnce);
+    let _old = world.connect(connect_as("writer", V5).persistent()).await;
+    let client = ClientId::parse("writer").unwrap();
+    let epoch = world
+        .broker
+        .client(&client)
+        .unwrap()
+        .connection
+        .unwrap()
+        .epoch;
+
+    let mut writer = world.connect(connect_as("writer", V5).persistent()).await;
+    writer.publish("a", "first", Qos::ExactlyOnce);
+    writer.pubrel(1);
+    let late = SessionRequest::Remember(ConnectionRef { client, epoch }, std::num::NonZeroU16::MIN);
+    world
+        .broker
+        .handle_request(NodeId(2), PeerRequest::Home(late))
+        .await
+        .unwrap();
+
+    let mut writer = world.connect(connect_as("writer", V5).persistent()).await;
+    writer.publish("a", "second", Qos::ExactlyOnce);
+    assert_eq!(reader.payloads(), ["first", "second"]);
 }

@@ -71,9 +71,15 @@ impl Connections {
         id: NonZeroU16,
     ) -> Outcome {
         let began = Instant::now();
-        let speaker = identify_connection(window, epoch);
         loop {
-            let ask = SessionRequest::Remember(speaker.clone(), id);
+            // A newer connection on this node may have inherited the message.
+            let holder = window
+                .lock()
+                .inbound
+                .contains_key(&id)
+                .then(|| window.epoch());
+            let ask =
+                SessionRequest::Remember(identify_connection(window, holder.unwrap_or(epoch)), id);
             let reply = match self.session_owner(window.shard()) {
                 Some(owner) if owner.node == self.common.nodes.me() => {
                     Some(self.sessions.handle_request(owner.node, ask).await)
@@ -85,6 +91,7 @@ impl Connections {
                 Some(SessionResponse::Settled(settled)) if !self.is_retryable(settled) => {
                     return settled.into();
                 },
+                Some(SessionResponse::Stale) if holder.is_none() => return Outcome::Unavailable,
                 _ if began.elapsed() > RETRY_TIMEOUT => return Outcome::Unavailable,
                 _ => tokio::time::sleep(retry_delay(began)).await,
             }

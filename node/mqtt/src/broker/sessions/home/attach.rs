@@ -135,7 +135,7 @@ impl Sessions {
     }
 
     /// Returns whether the fleet's record of the client has a higher epoch.
-    fn is_superseded(&self, client: &ClientId, epoch: SessionEpoch) -> bool {
+    pub(super) fn is_superseded(&self, client: &ClientId, epoch: SessionEpoch) -> bool {
         self.common
             .fleet()
             .and_then(|fleet| fleet.current_epoch(client))

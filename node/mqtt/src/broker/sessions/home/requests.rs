@@ -34,7 +34,7 @@ impl Sessions {
         let answer = match ask {
             SessionRequest::Attach(request) => return self.serve_attach(from, &request),
             SessionRequest::Received(speaker, sequence) => self.persist_pubrec(&speaker, sequence),
-            SessionRequest::Remember(speaker, id) => self.persist_inbound_id(&speaker, id),
+            SessionRequest::Remember(speaker, id) => self.persist_inbound_id(from, &speaker, id),
             SessionRequest::Free(speaker, id) => self.release_inbound_id(&speaker, id),
             SessionRequest::Subscribe(speaker, wanted) => {
                 return self.serve_subscribe(&speaker, wanted);
@@ -133,12 +133,12 @@ impl Sessions {
         }))
     }
 
-    /// Persists the identifier of a processed QoS 2 message. It belongs to the session, so a
-    /// superseded connection may request this too. The write happens under the lock and only for a
-    /// live session. Otherwise the row could outlive the session, and a message of the next one
-    /// would count as a duplicate.
+    /// Persists the identifier of a processed QoS 2 message. A row that outlives its message makes
+    /// the next message with this identifier count as a duplicate. The write therefore happens under
+    /// the lock, only for a live session, and only if no newer connection can have released it.
     fn persist_inbound_id(
         self: &Arc<Self>,
+        from: NodeId,
         speaker: &ConnectionRef,
         id: NonZeroU16,
     ) -> Result<Pending, SessionResponse> {
@@ -148,12 +148,27 @@ impl Sessions {
         }
         let over = || Ok(Pending::Ready(Outcome::Done));
         let Some(home) = self.homes.get(&speaker.client) else {
+            // A new owner learns of a session without rows when its proxy attaches.
+            let fleet = self.common.fleet();
+            if fleet.and_then(|fleet| fleet.current_epoch(&speaker.client)) == Some(speaker.epoch) {
+                return Err(SessionResponse::NotAttached);
+            }
             return over();
         };
+
+        // A session that was just loaded does not know its epoch.
+        let is_superseded =
+            home.epoch() != speaker.epoch && self.is_superseded(&speaker.client, speaker.epoch);
         let state = home.lock();
         if state.ended || speaker.epoch < home.start_epoch() {
             return over();
         }
+        let is_tracked = from == self.common.nodes.me()
+            && matches!(state.inbound.get(&id), Some(Inbound::Committing(_)));
+        if !is_tracked && (is_superseded || home.epoch() > speaker.epoch) {
+            return Err(SessionResponse::Stale);
+        }
+
         let key = rows::inbound_key(home.client(), id);
         let row = Write::put(Table::Inbound, key, rows::encode_inbound());
         let written = self.write(&home, vec![row]);
