@@ -362,8 +362,10 @@ fn build_address_book(
     let mut places: BTreeMap<NodeId, Vec<SocketAddr>> = BTreeMap::new();
     let is_known = includes_join(map, identity);
     for member in heard.iter().filter(|member| member.alive) {
-        // Gossip is only a hint. Once there is a map, ignore nodes that are not in it.
-        if !is_known || map.nodes.contains_key(&member.node) {
+        // Gossip is only a hint, so ignore nodes that the map should have. A node that joined
+        // later may lead the meta group, and this node cannot catch up without a link to it.
+        let has_joined_later = map.nodes.keys().next_back() < Some(&member.node);
+        if !is_known || has_joined_later || map.nodes.contains_key(&member.node) {
             places.entry(member.node).or_default().push(member.link);
         }
     }
@@ -390,7 +392,10 @@ fn build_address_book(
 
 #[cfg(test)]
 mod tests {
-    use umbel_core::{cluster::Identity, time::Timestamp};
+    use umbel_core::{
+        cluster::{Addresses, Identity, Node, NodeState},
+        time::Timestamp,
+    };
 
     use super::*;
 
@@ -411,6 +416,45 @@ mod tests {
             ..ClusterMap::default()
         };
         assert!(build_address_book(&identity, &map, &[]).contains_key(&NodeId(8)));
+    }
+
+    #[test]
+    fn a_node_with_an_old_map_dials_the_nodes_that_joined_later() {
+        let folder = tempfile::tempdir().unwrap();
+        let now = Timestamp::from_millis(1_800_000_000_000);
+        let identity = ClusterIdentity::init(folder.path(), NodeId(2), 1, now).unwrap();
+        let address = SocketAddr::from(([127, 0, 0, 1], 7400));
+        let node = Node {
+            profile: Profile {
+                addresses: Addresses {
+                    link: address,
+                    gossip: address,
+                    client: None,
+                },
+                zone: String::new(),
+                roles: Roles::default(),
+                version: String::new(),
+            },
+            state: NodeState::Active,
+            admitted_at: now,
+        };
+        let map = ClusterMap {
+            nodes: [(NodeId(2), node)].into(),
+            ..ClusterMap::default()
+        };
+        let members = [1, 3].map(|id| Member {
+            node: NodeId(id),
+            boot: Boot(1),
+            link: address,
+            gossip: address,
+            roles: 0,
+            zone: String::new(),
+            version: [0; 3],
+            alive: true,
+        });
+
+        let book = build_address_book(&identity, &map, &members);
+        assert_eq!(book.into_keys().collect::<Vec<_>>(), [NodeId(3)]);
     }
 
     #[test]
