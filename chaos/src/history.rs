@@ -1,6 +1,11 @@
 //! The history of client requests and responses, timed with the clients' clock.
 
-use std::{collections::BTreeMap, ops::Range, sync::Mutex, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Mutex,
+    time::Duration,
+};
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -100,10 +105,19 @@ pub struct Events {
     pub received: BTreeMap<String, Vec<u64>>,
     /// All queue events with their time and node, for debugging violations.
     pub queues: Vec<QueueEvent>,
-    /// Messages that must arrive, in any order: commands, and those of shared subscriptions.
+    /// Messages that must arrive, in any order: commands, retained messages, and those of shared subscriptions.
     pub unordered: BTreeMap<String, Deliveries>,
-    /// The highest shadow version that each subscribed device has learned.
-    pub followed: BTreeMap<String, u64>,
+    /// What each subscribed device has learned about its shadows.
+    pub followers: BTreeMap<String, Follower>,
+    /// Updates that one connection has sent without waiting for responses.
+    pub bursts: Vec<Burst>,
+    /// QoS 2 messages, by number.
+    pub exactly_once: BTreeMap<u64, ExactlyOnce>,
+    /// The times at which a shard got an owner.
+    pub owner_changes: Vec<Duration>,
+    /// The time at which a node first reported each session epoch of a device as offline.
+    pub offline: BTreeMap<String, BTreeMap<u64, Duration>>,
+    pub presence_reads: Vec<PresenceRead>,
     /// The accepted connections of devices with a will, in the order of their CONNACKs.
     pub connections: Vec<DeviceConnection>,
     /// The times at which each will arrived, by the number of its connection.
@@ -119,7 +133,46 @@ pub struct Events {
     pub grace: Duration,
 }
 
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Follower {
+    /// The time from which the device has been subscribed without a gap.
+    pub subscribed_since: Option<Duration>,
+    /// The version of the classic shadow that the last connection has read.
+    pub read_version: u64,
+    /// The versions in the deltas of the classic shadow, for each connection.
+    pub deltas: Vec<Vec<u64>>,
+    /// The stored named shadows, each with the start of its only update.
+    pub named_stored: BTreeMap<String, Duration>,
+    /// The named shadows whose delta has arrived.
+    pub named_received: BTreeSet<String>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Burst {
+    pub time: Range<Duration>,
+    /// The position and the version of each accepted update, in the order of the responses.
+    pub accepted: Vec<(usize, u64)>,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct ExactlyOnce {
+    /// From the PUBLISH to its PUBREC. `None` unless the first attempt succeeded.
+    pub published: Option<Range<Duration>>,
+    pub receptions: u64,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct PresenceRead {
+    pub device: String,
+    pub time: Range<Duration>,
+    pub presence: Presence,
+}
+
 impl Events {
+    pub fn follower(&mut self, device: &str) -> &mut Follower {
+        self.followers.entry(device.to_owned()).or_default()
+    }
+
     pub fn deliveries(&mut self, receiver: &str) -> &mut Deliveries {
         self.unordered.entry(receiver.to_owned()).or_default()
     }
@@ -137,9 +190,10 @@ pub struct DeviceConnection {
     /// Unique. It is the payload of the will.
     pub number: u64,
     pub gateway: u64,
+    pub epoch: Option<u64>,
     pub keep_alive: Duration,
     pub opened: Duration,
-    /// An earlier CONNECT of the device got no response. A node can still process it, as a takeover.
+    /// An earlier CONNECT of the device got no response, and its node had not finished it. It can still take this connection over.
     pub has_rival: bool,
     /// When and how the device stopped using the connection.
     pub ended: Option<(Duration, Ending)>,
@@ -158,7 +212,8 @@ pub enum Ending {
     /// The device opened another connection, and kept this one alive.
     TakeOver,
     GatewayCrash,
-    /// The gateway closed the connection, or the device gave up a request.
+    ClosedByGateway,
+    /// The device gave up a request.
     Failure,
 }
 

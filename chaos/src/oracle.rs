@@ -10,19 +10,21 @@
 //! 3. A read of version v shows the marker of the update acknowledged with v. If there is none, it
 //!    always shows the same marker of an update that had begun and whose response was lost. It
 //!    never lacks a marker, because every update sets one.
-//! 4. During a conflict's window, the version differed from the expected one at some point.
+//! 4. During a conflict's window, the version differed from the expected one at some point. An
+//!    accepted conditional update has the version after the expected one.
 //! 5. Gaps between acknowledged versions are filled by updates with lost responses, each at most
 //!    once.
 //! 6. A client's session epochs strictly increase.
 //! 7. Every acknowledged message of a queue is received, and first receptions are in publish order.
-//! 8. Every acknowledged command, and every message of a shared subscription, is received.
-//! 9. A subscribed device learns the last version of its shadow.
 //!
-//! `connections.rs` has the rules for wills, presence and takeovers.
+//! `delivery.rs` has the rules for commands, deltas and QoS 2. `connections.rs` has those for wills,
+//! presence and takeovers.
 //!
 //! The rules apply to the cluster as a whole, regardless of which node responded.
 
 mod connections;
+mod delivery;
+mod faults;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -109,29 +111,7 @@ pub fn check_history(events: &Events) -> Verdict {
         let received = events.received.get(queue).map_or(&[][..], Vec::as_slice);
         check_queue(queue, acknowledged, received, &mut verdict);
     }
-    for (receiver, messages) in &events.unordered {
-        let received: BTreeSet<_> = messages.received.iter().collect();
-        for number in &messages.acknowledged {
-            let rule = "G1 a command or a shared message arrives";
-            verdict.check_if(rule, true, received.contains(number), &(receiver, number));
-        }
-    }
-    for (device, known) in &events.followed {
-        let last = events
-            .devices
-            .get(device)
-            .into_iter()
-            .flatten()
-            .map(version_of)
-            .max();
-        let rule = "G5 a device learns its last version";
-        verdict.check_if(
-            rule,
-            last.is_some(),
-            Some(*known) >= last,
-            &(device, known, last),
-        );
-    }
+    delivery::check(events, &mut verdict);
     connections::check(events, &mut verdict);
     verdict.receptions_per_message = ratio(verdict.receptions, verdict.received);
     verdict
@@ -153,6 +133,7 @@ fn check_device(device: &str, operations: &[Operation], verdict: &mut Verdict) {
     let found = check_reads(device, operations, &confirmed, &lost, verdict);
     check_version_gaps(device, &confirmed, &found, lost.len(), verdict);
     check_conflicts(device, operations, verdict);
+    check_accepted_conditions(device, operations, verdict);
 }
 
 /// Rule 1. Returns the marker of each acknowledged version.
@@ -313,6 +294,38 @@ fn check_conflicts(device: &str, operations: &[Operation], verdict: &mut Verdict
         verdict.check(!reached || left, || {
             format!("{device}: a conflict although the version was {expected}: {operation:?}")
         });
+    }
+}
+
+/// Rule 4.
+fn check_accepted_conditions(device: &str, operations: &[Operation], verdict: &mut Verdict) {
+    // A read reveals the version of an update whose response was lost.
+    let read_versions: BTreeMap<_, _> = operations
+        .iter()
+        .filter_map(|operation| match operation.outcome {
+            Outcome::Ok { version, marker } => Some((marker?, version)),
+            _ => None,
+        })
+        .collect();
+
+    for operation in operations {
+        let Action::Update {
+            marker,
+            expected: Some(expected),
+        } = operation.action
+        else {
+            continue;
+        };
+        let version = match operation.outcome {
+            Outcome::Ok { version, .. } => Some(version),
+            _ => read_versions.get(&marker).copied(),
+        };
+        verdict.check_if(
+            "G4 an applied conditional update had its version",
+            version.is_some(),
+            version == Some(expected + 1),
+            &(device, operation),
+        );
     }
 }
 

@@ -3,15 +3,13 @@
 //! Only its gateway knows how a connection ended. If the owner cannot reach the gateway, the grace
 //! period decides about the will instead. Time bounds apply only while there is no fault.
 
-use std::{ops::Range, time::Duration};
+use std::time::Duration;
 
 use umbel_core::device::Presence;
 
 use super::Verdict;
-use crate::history::{DeviceConnection, Disruption, Ending, Events};
+use crate::history::{DeviceConnection, Ending, Events};
 
-/// The time for which elections, retries and reconnects continue after a fault.
-const RECOVERY: Duration = Duration::from_secs(5);
 /// The bound of G7.
 const DETECTION: Duration = Duration::from_secs(1);
 
@@ -58,6 +56,8 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
             connection.closed.is_some(),
         );
         check_ending(events, connection, wills, next, &mut check);
+        check_detection(events, connection, wills.first().copied(), next, &mut check);
+        check_presence(events, connection, &mut check);
     }
 }
 
@@ -83,10 +83,8 @@ fn check_ending(
     let Some((ended, ending)) = connection.ended else {
         return;
     };
-    let is_calm = |until| disruptions(events, ended..until).next().is_none();
-    let is_reachable = |time| {
-        disruptions(events, time).all(|fault| !fault.unreachable.contains(&connection.gateway))
-    };
+    let is_calm = |until| events.is_calm(ended..until);
+    let is_reachable = |time| events.is_reachable(connection.gateway, time);
     let is_reported = is_reachable(connection.opened..next.unwrap_or(Duration::MAX))
         && !next.is_some_and(|next| events.missing_links.contains(&(next, connection.gateway)));
     let (first, last) = (wills.first().copied(), wills.last().copied());
@@ -119,9 +117,32 @@ fn check_ending(
         first.is_none(),
     );
     check(
+        "G7 a reconnect within the grace period is not offline",
+        is_back,
+        offline_at(events, connection).is_none(),
+    );
+    check(
         "G6 a will arrives once",
-        last.is_some_and(is_calm),
+        last.is_some_and(|last| is_calm(last) || events.has_stable_owners(connection.opened..last)),
         wills.len() == 1,
+    );
+}
+
+fn check_detection(
+    events: &Events,
+    connection: &DeviceConnection,
+    first: Option<Duration>,
+    next: Option<Duration>,
+    check: &mut dyn FnMut(&'static str, bool, bool),
+) {
+    let Some((ended, ending)) = connection.ended else {
+        return;
+    };
+    let is_calm = |until| events.is_calm(ended..until);
+    check(
+        "G11 the gateway keeps a healthy connection",
+        is_calm(ended) && !connection.has_rival,
+        ending != Ending::ClosedByGateway,
     );
 
     for (rule, applies, since, detected) in [
@@ -153,9 +174,42 @@ fn check_ending(
     }
 }
 
-fn disruptions(events: &Events, time: Range<Duration>) -> impl Iterator<Item = &Disruption> {
-    let faults = events.disruptions.iter();
-    faults.filter(move |fault| {
-        fault.time.start <= time.end && fault.time.end + RECOVERY >= time.start
-    })
+fn offline_at(events: &Events, connection: &DeviceConnection) -> Option<Duration> {
+    events
+        .offline
+        .get(&connection.device)?
+        .get(&connection.epoch?)
+        .copied()
+}
+
+/// Checks what the cluster reported while the device used the connection.
+fn check_presence(
+    events: &Events,
+    connection: &DeviceConnection,
+    check: &mut dyn FnMut(&'static str, bool, bool),
+) {
+    let ended = connection.ended.map_or(Duration::MAX, |(at, _)| at);
+    let early_offline = offline_at(events, connection).filter(|at| *at < ended);
+    // An owner cannot distinguish a gateway that is unreachable for the grace period from a dead one.
+    let has_grace_expired = early_offline.is_some_and(|at| {
+        let grace_start = (at + DETECTION).saturating_sub(events.grace);
+        !events.is_reachable(connection.gateway, connection.opened..grace_start)
+            && !events.is_calm(at..at)
+    });
+    check(
+        "G7 a connected device is never offline",
+        !has_grace_expired,
+        early_offline.is_none(),
+    );
+
+    for read in &events.presence_reads {
+        let is_connected = read.device == connection.device
+            && connection.opened < read.time.start
+            && read.time.end < ended;
+        check(
+            "G7 a connected device is read as online",
+            is_connected && !connection.has_rival && events.is_calm(read.time.clone()),
+            read.presence == Presence::Online,
+        );
+    }
 }

@@ -160,3 +160,36 @@ fn a_repeated_epoch_and_a_lost_message_are_found() {
     assert!((verdict.receptions_per_message - 1.5).abs() < f64::EPSILON);
     assert!(verdict.is_void(), "too few comparisons");
 }
+
+#[test]
+fn an_applied_update_with_a_stale_condition_is_found() {
+    for outcome in [ok(3), Outcome::Unknown] {
+        for (expected, count) in [(2, 0), (1, 1)] {
+            let mut conditional = update(12, 4, 5, outcome.clone());
+            conditional.action = Action::Update {
+                marker: 12,
+                expected: Some(expected),
+            };
+            let history = vec![
+                update(10, 0, 1, ok(1)),
+                update(11, 2, 3, ok(2)),
+                conditional,
+                read(6, 7, 3, 12),
+            ];
+            assert_eq!(violations(history).len(), count);
+        }
+    }
+}
+
+#[test]
+fn a_lost_or_late_delta_is_found() {
+    for (deltas, is_correct) in [(vec![1, 2], true), (vec![1], false), (vec![2, 1], false)] {
+        let mut events = Events::default();
+        events.devices.insert(
+            "d".into(),
+            vec![update(10, 0, 1, ok(1)), update(11, 2, 3, ok(2))],
+        );
+        events.follower("d").deltas.push(deltas);
+        assert_eq!(check_history(&events).violations.is_empty(), is_correct);
+    }
+}

@@ -26,6 +26,12 @@ pub(crate) struct Options {
     /// Pass although some faults were not reached, as in a short campaign.
     #[arg(long)]
     allow_unreached: bool,
+    /// Pass although some rules of the oracle never applied.
+    #[arg(long)]
+    allow_unchecked: bool,
+    /// Start no further seed after a violation.
+    #[arg(long)]
+    fail_fast: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Result<bool> {
@@ -56,7 +62,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
             for (what, count) in report.reached {
                 *reached.entry(what).or_default() += count;
             }
-            Ok(true)
+            Ok(*failures == 0 || !options.fail_fast)
         },
     )?;
     let (reached, simulated, cpu, failures) = totals.into_inner();
@@ -72,8 +78,17 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         simulated.as_secs_f64() / 3_600.0,
         simulated.div_duration_f64(cpu),
     );
-    let has_reached_all = !reached.is_empty() && reached.values().all(|count| *count > 0);
-    Ok(failures == 0 && (has_reached_all || options.allow_unreached))
+    let is_optional = |what: &str| {
+        if what.starts_with("checked:") {
+            options.allow_unchecked
+        } else {
+            options.allow_unreached
+        }
+    };
+    let has_reached_all = reached
+        .iter()
+        .all(|(what, count)| *count > 0 || is_optional(what));
+    Ok(failures == 0 && !reached.is_empty() && has_reached_all)
 }
 
 pub(crate) fn find_bugs(selected: &[Bug]) -> Result<bool> {

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use parking_lot::Mutex;
-use umbel_actors::ports::{BoxFuture, Clock};
+use umbel_actors::ports::{BoxFuture, Clock, Observer};
 use umbel_cluster::{Control, Shards, begin_boot, link::Transport, meta::MetaConfig};
 use umbel_core::{
     cluster::{Addresses, ClusterCa, ClusterId, Init, Profile, Roles, Secret},
@@ -40,6 +40,7 @@ pub(crate) async fn run(
     network: Arc<Mutex<Network>>,
     settings: Settings,
     peers: BTreeSet<NodeId>,
+    observer: Arc<dyn Observer>,
 ) -> Result<()> {
     let (id, disk, is_founder) = (process.id, &process.disk, trace::now() == Duration::ZERO);
     let (clock, fatal) = (
@@ -97,7 +98,7 @@ pub(crate) async fn run(
             );
         }
     });
-    serve(&process, settings, shards, member, transport).await
+    serve(&process, settings, shards, member, transport, observer).await
 }
 
 async fn serve(
@@ -106,6 +107,7 @@ async fn serve(
     shards: Arc<Shards>,
     member: Member,
     transport: Arc<dyn Transport>,
+    observer: Arc<dyn Observer>,
 ) -> Result<()> {
     let clock = Arc::clone(process) as Arc<dyn Clock>;
     let engine = Engine::new(
@@ -116,6 +118,7 @@ async fn serve(
         &clock,
     )
     .await?;
+    engine.router.local().observe(observer);
     let _handler = engine.serve().await?;
     let drainer = Drainer {
         meta: Arc::clone(&member.meta),

@@ -9,7 +9,7 @@ use umbel_cluster::ShardStatus;
 
 use crate::{
     clients, faults, membership,
-    settings::Settings,
+    settings::{GRACE, Settings},
     trace::{self, Report},
     world::World,
 };
@@ -45,7 +45,7 @@ fn play(world: &mut World) -> Result<()> {
     let load = world.run(
         "the subscribers are ready",
         RECOVERY_TIMEOUT,
-        clients::start(Arc::clone(&clients)),
+        clients::start(Arc::clone(&clients), world.settings),
     )?;
 
     faults::plan(&mut world.schedule, FAULT_PHASE);
@@ -63,15 +63,16 @@ fn play(world: &mut World) -> Result<()> {
     )?;
     world.run("every client is served", RECOVERY_TIMEOUT, load.join_all())?;
     let verdict = world.run("the history is checked", RECOVERY_TIMEOUT * 2, async move {
+        if rand::random_bool(0.25) {
+            // A timer that a fault has left behind must not end a healthy session.
+            tokio::time::sleep(GRACE).await;
+        }
         // Messages, wills and presence may take a while, so only a lasting violation counts.
         let deadline = trace::now() + RECOVERY_TIMEOUT;
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
             clients::read_presence(&clients).await;
             let verdict = clients.history.edit(|events| oracle::check_history(events));
-            if trace::now() + RECOVERY_TIMEOUT / 2 > deadline {
-                clients::resubscribe(&clients).await;
-            }
             if verdict.violations.is_empty() || trace::now() > deadline {
                 return verdict;
             }

@@ -10,13 +10,18 @@ use crate::trace;
 
 /// Shorter than the default, so that some faults outlast it.
 pub(crate) const GRACE: Duration = Duration::from_secs(8);
+/// The size of a persistent queue under overload. Only floods reach it.
+pub(crate) const STORED_BYTES_MAX: usize = 32 * 1024;
 
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub(crate) struct Settings {
     pub(crate) nodes: u64,
     pub(crate) shards: u16,
     /// The time that each machine runs before the next one. It is also the minimum network latency.
     pub(crate) step: Duration,
+    /// Floods fill the queues of devices, and bursts exceed the limits of owners.
+    pub(crate) overload: bool,
     tiny_queues: bool,
     frequent_snapshots: bool,
     short_lived_actors: bool,
@@ -33,6 +38,7 @@ impl Settings {
             nodes: if choose("five nodes", 0.25) { 5 } else { 3 },
             shards: random_range(1..=3),
             step: Duration::from_millis(if choose("short steps", 0.1) { 2 } else { 10 }),
+            overload: choose("overload", 0.3),
             tiny_queues: choose("tiny queues", 0.25),
             frequent_snapshots: choose("frequent snapshots", 0.5),
             short_lived_actors: choose("short-lived actors", 0.3),
@@ -58,6 +64,12 @@ impl Settings {
         config.fleet.rules.grace = GRACE;
         if self.tiny_queues {
             config.fleet.device_in_flight_max = 2;
+        }
+        if self.overload {
+            config.fleet.shard_in_flight_max = 12;
+            config.broker.stored_bytes_max = STORED_BYTES_MAX as u64;
+        }
+        if self.tiny_queues || self.overload {
             config.broker.inflight_max = 1;
             config.broker.queue_messages_max = 8;
         }

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use tokio::runtime::Runtime;
-use umbel_core::ids::NodeId;
+use umbel_core::ids::{NodeId, ShardId};
 
 use crate::{
     clients::Clients,
@@ -65,6 +65,7 @@ impl World {
             Arc::clone(&self.network),
             self.settings,
             peers,
+            Arc::clone(&self.clients) as _,
         );
         machine
             .process
@@ -109,8 +110,17 @@ impl World {
             faults::kill_for(self, id, trace::random_millis(10..3_000));
         }
         let awake = self.running.values().filter(|machine| !machine.is_paused);
+        let owners = self.invariants.owners.clone();
         self.invariants
             .check(awake.map(|machine| &machine.process), self.settings);
+        let has_moved = |(shard, owner): (&ShardId, &_)| {
+            *shard != ShardId::META && owners.get(shard) != Some(owner)
+        };
+        if self.invariants.owners.iter().any(has_moved) {
+            self.clients
+                .history
+                .edit(|events| events.owner_changes.push(trace::now()));
+        }
     }
 
     /// Steps until `is_done`. Fails after `limit`, or after a violation.

@@ -13,5 +13,5 @@ fn simulate(arguments: &str) {
 
 #[test]
 fn a_seed_passes_and_gives_the_same_trace_twice() {
-    simulate("campaign --seeds 2 --replay-every 1 --allow-unreached");
+    simulate("campaign --seeds 2 --replay-every 1 --allow-unreached --allow-unchecked");
 }

@@ -1,13 +1,17 @@
-//! An MQTT 5 connection, with the codec of `rumqttc`. `None` means that the connection is unusable.
+//! An MQTT 5 or 3.1.1 connection, with the codec of `rumqttc`. `None` means that the connection is unusable.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::BytesMut;
 use rumqttc::v5::mqttbytes::{
     Error, QoS,
     v5::{
         Connect, ConnectProperties, ConnectReturnCode, Filter, LastWill, Packet, PingReq, PubAck,
-        PubAckReason, Publish, Subscribe, SubscribeReasonCode,
+        PubAckReason, PubComp, PubRec, PubRecReason, Publish, Subscribe, SubscribeReasonCode,
     },
 };
 use tokio::{
@@ -15,7 +19,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{Clients, pause, socket};
+use super::{Clients, mqtt311, pause, socket};
 use crate::{machine::Process, trace};
 
 pub(super) const KEEP_ALIVE_SECONDS: u16 = 3;
@@ -26,6 +30,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) struct Connection {
     pub(super) gateway: Arc<Process>,
     pub(super) has_session: bool,
+    /// The QoS 2 messages that await their PUBREL. A persistent session keeps them for its next connection.
+    pub(super) unreleased: BTreeSet<u16>,
+    is_mqtt311: bool,
     client: String,
     stream: DuplexStream,
     buffer: BytesMut,
@@ -45,8 +52,11 @@ impl Connection {
     ) -> Option<Self> {
         pause(10..500).await;
         let gateway = clients.pick_process()?;
+        let closed_at = socket::ClosedAt::default();
         let mut connection = Self {
-            stream: socket::connect(&gateway)?,
+            stream: socket::connect(&gateway, Arc::clone(&closed_at))?,
+            unreleased: BTreeSet::new(),
+            is_mqtt311: rand::random_bool(0.35),
             gateway,
             has_session: false,
             client: client.to_owned(),
@@ -68,17 +78,24 @@ impl Connection {
         connection
             .send(Packet::Connect(connect, will, None))
             .await?;
-        let Packet::ConnAck(ack) = timeout(RESPONSE_TIMEOUT, connection.read()).await.ok()?? else {
+
+        let Ok(response) = timeout(RESPONSE_TIMEOUT, connection.read()).await else {
+            clients
+                .unanswered
+                .lock()
+                .push((client.to_owned(), closed_at));
+            return None;
+        };
+        trace::count("checked: MQTT 3.1.1 connects", connection.is_mqtt311.into());
+        let Packet::ConnAck(ack) = response? else {
             return None;
         };
         connection.has_session = ack.session_present;
         (ack.code == ConnectReturnCode::Success).then_some(connection)
     }
 
-    pub(super) async fn subscribe(&mut self, filters: &[String]) -> Option<()> {
-        let filters = filters
-            .iter()
-            .map(|filter| Filter::new(filter, QoS::AtLeastOnce));
+    pub(super) async fn subscribe(&mut self, filters: &[String], qos: QoS) -> Option<()> {
+        let filters = filters.iter().map(|filter| Filter::new(filter, qos));
         let pkid = self.next_packet_id();
         self.send(Packet::Subscribe(Subscribe {
             pkid,
@@ -96,48 +113,73 @@ impl Connection {
 
     /// Publishes without waiting for the acknowledgement.
     pub(super) async fn publish(&mut self, topic: &str, payload: String) -> Option<()> {
-        let pkid = self.next_packet_id();
-        self.send(Packet::Publish(Publish {
-            pkid,
-            ..Publish::new(topic, QoS::AtLeastOnce, payload, None)
-        }))
-        .await
+        self.publish_message(Publish::new(topic, QoS::AtLeastOnce, payload, None))
+            .await
+    }
+
+    /// Assigns a packet ID unless the message has one.
+    pub(super) async fn publish_message(&mut self, mut message: Publish) -> Option<()> {
+        if message.pkid == 0 {
+            message.pkid = self.next_packet_id();
+        }
+        self.last_packet_id = message.pkid;
+        self.send(Packet::Publish(message)).await
     }
 
     /// Waits for the broker to accept or reject the last message.
     pub(super) async fn is_accepted(&mut self) -> Option<bool> {
-        let Packet::PubAck(ack) = self.acknowledgement().await? else {
-            return None;
-        };
-        Some(matches!(
-            ack.reason,
-            PubAckReason::Success | PubAckReason::NoMatchingSubscribers
-        ))
+        match self.acknowledgement().await? {
+            Packet::PubAck(ack) => Some(matches!(
+                ack.reason,
+                PubAckReason::Success | PubAckReason::NoMatchingSubscribers
+            )),
+            Packet::PubRec(ack) => Some(matches!(
+                ack.reason,
+                PubRecReason::Success | PubRecReason::NoMatchingSubscribers
+            )),
+            _ => None,
+        }
     }
 
     /// Returns the next message, and acknowledges it. Can be canceled.
     pub(super) async fn message(&mut self) -> Option<Publish> {
-        while self.backlog.is_empty() {
-            self.poll().await?;
-        }
-        let message = self.backlog.pop_front()?;
-        if message.qos != QoS::AtMostOnce {
+        loop {
+            while self.backlog.is_empty() {
+                self.poll().await?;
+            }
+            let message = self.backlog.pop_front()?;
+            let ack = match message.qos {
+                QoS::AtMostOnce => return Some(message),
+                QoS::AtLeastOnce => Packet::PubAck(PubAck::new(message.pkid, None)),
+                QoS::ExactlyOnce => Packet::PubRec(PubRec::new(message.pkid, None)),
+            };
             // The next read notices a closed connection.
-            self.send(Packet::PubAck(PubAck::new(message.pkid, None)))
-                .await;
+            self.send(ack).await;
+            if message.qos == QoS::AtLeastOnce || self.unreleased.insert(message.pkid) {
+                return Some(message);
+            }
         }
-        Some(message)
+    }
+
+    fn decode(&mut self) -> Result<Option<Packet>, String> {
+        if self.is_mqtt311 {
+            return mqtt311::read(&mut self.buffer);
+        }
+        match Packet::read(&mut self.buffer, None) {
+            Err(Error::InsufficientBytes(_)) => Ok(None),
+            result => result.map(Some).map_err(|error| error.to_string()),
+        }
     }
 
     /// Reads a packet, and sends nothing.
     pub(super) async fn read(&mut self) -> Option<Packet> {
         loop {
-            match Packet::read(&mut self.buffer, None) {
-                Ok(packet) => {
+            match self.decode() {
+                Ok(Some(packet)) => {
                     tracing::trace!("{} < node {}: {packet:?}", self.client, self.gateway.id);
                     return Some(packet).filter(|packet| !matches!(packet, Packet::Disconnect(_)));
                 },
-                Err(Error::InsufficientBytes(_)) => {},
+                Ok(None) => {},
                 Err(error) => {
                     trace::violation(format_args!(
                         "{} got a malformed packet: {error}",
@@ -159,7 +201,11 @@ impl Connection {
     pub(super) async fn send(&mut self, packet: Packet) -> Option<()> {
         tracing::trace!("{} > node {}: {packet:?}", self.client, self.gateway.id);
         let mut bytes = BytesMut::new();
-        packet.write(&mut bytes, None).expect("a valid packet");
+        if self.is_mqtt311 {
+            mqtt311::write(packet, &mut bytes);
+        } else {
+            packet.write(&mut bytes, None).expect("a valid packet");
+        }
         trace::hash(&bytes);
         self.ping_at = Instant::now() + PING_INTERVAL;
         // The buffer is never full, so this does not yield.
@@ -172,8 +218,14 @@ impl Connection {
     pub(super) async fn poll(&mut self) -> Option<Packet> {
         loop {
             if let Ok(packet) = timeout_at(self.ping_at, self.read()).await {
-                if let Some(Packet::Publish(message)) = &packet {
-                    self.backlog.push_back(message.clone());
+                match &packet {
+                    Some(Packet::Publish(message)) => self.backlog.push_back(message.clone()),
+                    Some(Packet::PubRel(release)) => {
+                        self.unreleased.remove(&release.pkid);
+                        self.send(Packet::PubComp(PubComp::new(release.pkid, None)))
+                            .await;
+                    },
+                    _ => {},
                 }
                 return packet;
             }
@@ -181,13 +233,13 @@ impl Connection {
         }
     }
 
-    async fn acknowledgement(&mut self) -> Option<Packet> {
+    pub(super) async fn acknowledgement(&mut self) -> Option<Packet> {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let packet = timeout_at(deadline, self.poll()).await.ok()??;
             match &packet {
                 Packet::PubAck(ack) if ack.pkid == self.last_packet_id => return Some(packet),
-                Packet::SubAck(_) => return Some(packet),
+                Packet::SubAck(_) | Packet::PubRec(_) | Packet::PubComp(_) => return Some(packet),
                 _ => {},
             }
         }

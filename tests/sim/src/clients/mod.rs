@@ -2,6 +2,10 @@
 
 mod connection;
 mod devices;
+mod exactly_once;
+mod managed;
+mod mqtt311;
+mod presence;
 mod queues;
 mod shadows;
 mod socket;
@@ -13,10 +17,15 @@ use rand::seq::IteratorRandom as _;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use umbel_actors::ports::BoxFuture;
 use umbel_chaos::history::History;
-use umbel_core::ids::NodeId;
+use umbel_core::ids::{ClientId, NodeId};
 
-pub(crate) use self::devices::{read_presence, resubscribe};
-use crate::{machine::Process, node::Node, settings::GRACE, trace};
+pub(crate) use self::presence::read_presence;
+use crate::{
+    machine::Process,
+    node::Node,
+    settings::{GRACE, Settings},
+    trace,
+};
 
 /// Devices with a shadow and commands. They are connected at the end.
 const MANAGED_DEVICES: [&str; 2] = ["device-a", "device-b"];
@@ -27,6 +36,8 @@ const ROAMING_DEVICES: [&str; 3] = ["device-x", "device-y", "device-z"];
 pub(crate) struct Clients {
     pub(crate) processes: Mutex<BTreeMap<NodeId, Arc<Process>>>,
     pub(crate) history: History,
+    /// The client ID and the socket of each CONNECT that timed out.
+    unanswered: Mutex<Vec<(String, socket::ClosedAt)>>,
     /// Set after the last fault. Each client then completes one more operation.
     pub(crate) stopping: watch::Sender<bool>,
 }
@@ -59,17 +70,27 @@ impl Clients {
 }
 
 /// Starts all clients. Returns the tasks that end after [`Clients::stopping`] is set.
-pub(crate) async fn start(clients: Arc<Clients>) -> JoinSet<()> {
+pub(crate) async fn start(clients: Arc<Clients>, settings: Settings) -> JoinSet<()> {
     clients.history.edit(|events| events.grace = GRACE);
     queues::start_subscribers(&clients).await;
     let mut load = JoinSet::new();
-    for topic in [queues::ORDERED, queues::SHARED] {
+    load.spawn(exactly_once::publish(Arc::clone(&clients)));
+    load.spawn(presence::poll(Arc::clone(&clients)));
+    for topic in [queues::ORDERED, queues::SHARED, queues::RETAINED] {
         load.spawn(queues::publish(Arc::clone(&clients), topic));
     }
     for device in MANAGED_DEVICES {
         tokio::spawn(devices::run(Arc::clone(&clients), device, false));
-        load.spawn(devices::send_commands(Arc::clone(&clients), device));
-        load.spawn(shadows::run(Arc::clone(&clients), device));
+        load.spawn(managed::send_commands(Arc::clone(&clients), device));
+        load.spawn(managed::create_named_shadows(Arc::clone(&clients), device));
+        load.spawn(shadows::run(
+            Arc::clone(&clients),
+            device,
+            settings.overload,
+        ));
+        if settings.overload {
+            load.spawn(managed::flood(Arc::clone(&clients), device));
+        }
     }
     for device in ROAMING_DEVICES {
         tokio::spawn(devices::run(Arc::clone(&clients), device, true));
@@ -79,4 +100,8 @@ pub(crate) async fn start(clients: Arc<Clients>) -> JoinSet<()> {
 
 async fn pause(millis: Range<u64>) {
     sleep(trace::random_millis(millis)).await;
+}
+
+fn client_id(device: &str) -> ClientId {
+    ClientId::parse(device).expect("a valid ID")
 }

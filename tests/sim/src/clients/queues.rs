@@ -1,7 +1,8 @@
-//! Persistent sessions: an ordered queue, a shared subscription, and a subscriber to all wills.
+//! Stored messages: ordered queues at QoS 1 and 2, a shared subscription, wills and retained messages.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
+use rumqttc::v5::mqttbytes::{QoS, v5::Publish};
 use tokio::{sync::mpsc, time::timeout};
 
 use super::{Clients, connection::Connection, pause};
@@ -9,6 +10,8 @@ use crate::trace;
 
 pub(super) const ORDERED: &str = "ordered";
 pub(super) const SHARED: &str = "shared";
+pub(super) const EXACTLY_ONCE: &str = "exactly-once";
+pub(super) const RETAINED: &str = "retained";
 pub(super) const WILLS: &str = "wills";
 
 /// Returns when all subscriptions exist.
@@ -16,6 +19,7 @@ pub(super) async fn start_subscribers(clients: &Arc<Clients>) {
     let (starting, mut started) = mpsc::channel(1);
     for (client, filter) in [
         ("reader", ORDERED),
+        ("exact-reader", EXACTLY_ONCE),
         ("worker-1", "$share/workers/shared"),
         ("worker-2", "$share/workers/shared"),
         ("monitor", WILLS),
@@ -38,6 +42,7 @@ async fn subscribe(
     filter: &str,
     mut starting: Option<mpsc::Sender<()>>,
 ) {
+    let mut unreleased = BTreeSet::new();
     loop {
         let Some(mut connection) = Connection::open(&clients, client, true, None).await else {
             continue;
@@ -46,19 +51,27 @@ async fn subscribe(
             "{client} connects to node {}",
             connection.gateway.id
         ));
-        if starting.is_some() && connection.subscribe(&[filter.to_owned()]).await.is_none() {
+        if starting.is_some()
+            && connection
+                .subscribe(&[filter.to_owned()], QoS::ExactlyOnce)
+                .await
+                .is_none()
+        {
             continue;
         }
         if starting.take().is_none() && !connection.has_session {
             trace::violation(format_args!("G1: {client} has lost its persistent session"));
         }
+
+        connection.unreleased = unreleased;
         let lifetime = trace::random_millis(500..30_000);
-        // The monitor stays, so that it sees when each will is published, and sees no redelivery.
+        // The monitor stays, so that it sees when each will is published.
         while timeout(lifetime, receive(&clients, &mut connection))
             .await
             .is_err()
             && (filter == WILLS || clients.is_stopping())
         {}
+        unreleased = connection.unreleased;
     }
 }
 
@@ -68,6 +81,14 @@ async fn receive(clients: &Clients, connection: &mut Connection) {
         let number = serde_json::from_slice(&message.payload).expect("a payload of the simulation");
         match &*String::from_utf8_lossy(&message.topic) {
             ORDERED => history.received(ORDERED, number, 0),
+            EXACTLY_ONCE => {
+                history.received(EXACTLY_ONCE, number, 0);
+                history
+                    .edit(|events| events.exactly_once.entry(number).or_default().receptions += 1);
+            },
+            topic if topic.starts_with(RETAINED) => {
+                history.edit(|events| events.deliveries(RETAINED).received.push(number))
+            },
             WILLS => {
                 trace::event(format_args!("the will of connection {number} arrives"));
                 history.edit(|events| events.wills.entry(number).or_default().push(trace::now()));
@@ -90,7 +111,12 @@ pub(super) async fn publish(clients: Arc<Clients>, topic: &str) {
             pause(0..1_200).await;
             number += 1;
             let is_last = clients.is_stopping();
-            connection.publish(topic, number.to_string()).await;
+            let mut message = Publish::new(topic, QoS::AtLeastOnce, number.to_string(), None);
+            if topic == RETAINED {
+                message.topic = format!("{RETAINED}/{number}").into();
+                message.retain = true;
+            }
+            connection.publish_message(message).await;
             match connection.is_accepted().await {
                 None => break,
                 Some(false) => continue,
@@ -100,8 +126,27 @@ pub(super) async fn publish(clients: Arc<Clients>, topic: &str) {
                     .edit(|events| events.deliveries(topic).acknowledged.push(number)),
             }
             if is_last {
+                if topic == RETAINED {
+                    tokio::spawn(read_retained(clients));
+                }
                 return;
             }
+        }
+    }
+}
+
+/// Subscribes after the last publish, so every message comes from the retained store.
+async fn read_retained(clients: Arc<Clients>) {
+    let filters = [format!("{RETAINED}/+")];
+    loop {
+        if let Some(mut connection) =
+            Connection::open(&clients, "retained-reader", false, None).await
+            && connection
+                .subscribe(&filters, QoS::AtLeastOnce)
+                .await
+                .is_some()
+        {
+            receive(&clients, &mut connection).await;
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Two apps that compete for the desired state of one device.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use tokio::time::{sleep, timeout};
-use umbel_chaos::history::{Action, Operation, Outcome};
+use rumqttc::v5::mqttbytes::QoS;
+use tokio::time::timeout;
+use umbel_chaos::history::{Action, Burst, Operation, Outcome};
 
 use super::{
     Clients,
@@ -20,7 +21,7 @@ struct App {
     version: u64,
 }
 
-pub(super) async fn run(clients: Arc<Clients>, device: &'static str) {
+pub(super) async fn run(clients: Arc<Clients>, device: &'static str, is_overload: bool) {
     let [mut first, mut second] = [1, 2].map(|number| App {
         clients: Arc::clone(&clients),
         device,
@@ -28,14 +29,14 @@ pub(super) async fn run(clients: Arc<Clients>, device: &'static str) {
         connection: None,
         version: 0,
     });
-    tokio::join!(first.run(), second.run());
-    // A fault can lose a delta, so G5 is checked with an update after the recovery.
-    sleep(Duration::from_secs(2)).await;
+    let burst_max = if is_overload { 16 } else { 4 };
+    tokio::join!(first.run(burst_max), second.run(burst_max));
+
+    // The run ends with a read. Another update would replace a delta that a fault has lost.
     while !matches!(
-        first.perform(Action::Read).await,
+        first.perform(vec![Action::Read]).await,
         Some(Outcome::Ok { .. } | Outcome::Missing)
     ) {}
-    while !matches!(first.perform(update(None)).await, Some(Outcome::Ok { .. })) {}
 }
 
 fn update(expected: Option<u64>) -> Action {
@@ -46,60 +47,107 @@ fn update(expected: Option<u64>) -> Action {
 }
 
 impl App {
-    async fn run(&mut self) {
-        while !self.clients.is_stopping() {
-            let action = match rand::random_range(0..10) {
-                0..3 => Action::Read,
-                3..5 => update(Some(self.version).filter(|version| *version > 0)),
-                _ => update(None),
+    async fn run(&mut self, burst_max: usize) {
+        loop {
+            let actions = match rand::random_range(0..12) {
+                0..4 => vec![Action::Read],
+                4..7 => {
+                    let expected = self.version + u64::from(rand::random_bool(0.2)) * 3;
+                    vec![update(Some(expected).filter(|_| self.version > 0))]
+                },
+                7 => (0..rand::random_range(2..=burst_max))
+                    .map(|_| update(None))
+                    .collect(),
+                _ => vec![update(None)],
             };
-            self.perform(action).await;
+            pause(1..1_200).await;
+            if self.clients.is_stopping() {
+                return;
+            }
+            self.perform(actions).await;
         }
     }
 
-    /// Returns `None` if the app cannot connect.
-    async fn perform(&mut self, action: Action) -> Option<Outcome> {
-        pause(1..1_200).await;
+    /// Sends all requests at once. Returns the last outcome, or `None` if the app cannot connect.
+    async fn perform(&mut self, actions: Vec<Action>) -> Option<Outcome> {
         let prefix = format!("$aws/things/{}/shadow", self.device);
         if self.connection.is_none() {
             let mut connection = Connection::open(&self.clients, &self.name, false, None).await?;
-            connection
-                .subscribe(&["accepted", "rejected"].map(|result| format!("{prefix}/+/{result}")))
-                .await?;
+            let filters = ["accepted", "rejected"].map(|result| format!("{prefix}/+/{result}"));
+            connection.subscribe(&filters, QoS::AtLeastOnce).await?;
             self.connection = Some(connection);
         }
-        let (mut connection, began) = (self.connection.take()?, trace::now());
-        let node = usize::try_from(connection.gateway.id.0).unwrap_or_default();
-        let response = timeout(RESPONSE_TIMEOUT, request(&mut connection, &prefix, &action)).await;
-        let response = response.ok().flatten();
-        self.connection = response.is_some().then_some(connection);
-        let outcome = response.unwrap_or(Outcome::Unknown);
-        if let Outcome::Ok { version, .. } = outcome {
-            self.version = version;
-        }
-        let operation = Operation {
+
+        let mut connection = self.connection.take()?;
+        let began = trace::now();
+        let unanswered = |action| Operation {
             action,
             began,
-            ended: trace::now(),
-            outcome: outcome.clone(),
-            node,
+            ended: began + RESPONSE_TIMEOUT,
+            outcome: Outcome::Unknown,
+            node: usize::try_from(connection.gateway.id.0).unwrap_or_default(),
         };
-        tracing::debug!("{}: {operation:?}", self.device);
-        self.clients.history.operation(self.device, operation);
-        Some(outcome)
+        let mut operations: Vec<_> = actions.into_iter().map(unanswered).collect();
+        let responses = timeout(
+            RESPONSE_TIMEOUT,
+            exchange(&mut connection, &prefix, &mut operations),
+        );
+        if let Ok(Some(accepted)) = responses.await {
+            self.connection = Some(connection);
+            let burst = Burst {
+                time: began..trace::now(),
+                accepted,
+            };
+            self.clients
+                .history
+                .edit(|events| events.bursts.push(burst));
+        }
+
+        for operation in &operations {
+            if let Outcome::Ok { version, .. } = operation.outcome {
+                self.version = version;
+            }
+            let is_rejected = matches!(operation.outcome, Outcome::Refused { .. });
+            trace::count("checked: rejected requests", is_rejected.into());
+            tracing::debug!("{}: {operation:?}", self.device);
+            self.clients
+                .history
+                .operation(self.device, operation.clone());
+        }
+        operations.pop().map(|operation| operation.outcome)
     }
 }
 
-async fn request(connection: &mut Connection, prefix: &str, action: &Action) -> Option<Outcome> {
-    let token = rand::random::<u64>().to_string();
-    let (verb, body) = action.request("desired", &token);
-    connection
-        .publish(&format!("{prefix}/{verb}"), body.to_string())
-        .await?;
-    loop {
-        let message = connection.message().await?;
-        if let Some(outcome) = Outcome::from_response(&message.payload, "desired", &token) {
-            return Some(outcome);
-        }
+/// Fills in the outcomes. Returns [`Burst::accepted`].
+async fn exchange(
+    connection: &mut Connection,
+    prefix: &str,
+    operations: &mut [Operation],
+) -> Option<Vec<(usize, u64)>> {
+    let mut waiting = Vec::new();
+    for (position, operation) in operations.iter_mut().enumerate() {
+        let token = rand::random::<u64>().to_string();
+        let (verb, body) = operation.action.request("desired", &token);
+        connection
+            .publish(&format!("{prefix}/{verb}"), body.to_string())
+            .await?;
+        waiting.push((position, token, operation));
     }
+
+    let mut accepted = Vec::new();
+    while !waiting.is_empty() {
+        let message = connection.message().await?;
+        waiting.retain_mut(|(position, token, operation)| {
+            let Some(outcome) = Outcome::from_response(&message.payload, "desired", token) else {
+                return true;
+            };
+            if let Outcome::Ok { version, .. } = outcome {
+                accepted.push((*position, version));
+            }
+            operation.outcome = outcome;
+            operation.ended = trace::now();
+            false
+        });
+    }
+    Some(accepted)
 }

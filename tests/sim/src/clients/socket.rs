@@ -3,8 +3,9 @@
 use std::{
     io,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
@@ -13,10 +14,13 @@ use umbel_mqtt::{
     peer::{ListenerId, Peer, Transport},
 };
 
-use crate::machine::Process;
+use crate::{machine::Process, trace};
+
+/// The time at which the node closed its end.
+pub(super) type ClosedAt = Arc<OnceLock<Duration>>;
 
 /// Returns the client's end. A paused node accepts it later, as from the kernel's backlog.
-pub(super) fn connect(process: &Arc<Process>) -> Option<DuplexStream> {
+pub(super) fn connect(process: &Arc<Process>, closed_at: ClosedAt) -> Option<DuplexStream> {
     let (client, stream) = duplex(1 << 20);
     let peer = Peer {
         address: ([192, 0, 2, rand::random()], 1024).into(),
@@ -28,6 +32,7 @@ pub(super) fn connect(process: &Arc<Process>) -> Option<DuplexStream> {
     };
     let socket = ServerSocket {
         stream,
+        closed_at,
         process: Arc::clone(process),
     };
     process.handle.spawn(serve_stream(
@@ -42,6 +47,13 @@ pub(super) fn connect(process: &Arc<Process>) -> Option<DuplexStream> {
 struct ServerSocket {
     stream: DuplexStream,
     process: Arc<Process>,
+    closed_at: ClosedAt,
+}
+
+impl Drop for ServerSocket {
+    fn drop(&mut self) {
+        self.closed_at.get_or_init(trace::now);
+    }
 }
 
 impl Stream for ServerSocket {}

@@ -1,0 +1,33 @@
+//! Queries about the faults of a run, which decide whether a conditional rule applies.
+
+use std::{ops::Range, time::Duration};
+
+use crate::history::{Disruption, Events};
+
+/// The time for which elections, retries and reconnects continue after a fault.
+const RECOVERY: Duration = Duration::from_secs(5);
+
+impl Events {
+    pub(super) fn is_calm(&self, time: Range<Duration>) -> bool {
+        self.disruptions_during(time).next().is_none()
+    }
+
+    pub(super) fn is_reachable(&self, node: u64, time: Range<Duration>) -> bool {
+        self.disruptions_during(time)
+            .all(|fault| !fault.unreachable.contains(&node))
+    }
+
+    pub(super) fn has_stable_owners(&self, time: Range<Duration>) -> bool {
+        !self
+            .owner_changes
+            .iter()
+            .any(|at| (time.start..=time.end).contains(at))
+    }
+
+    fn disruptions_during(&self, time: Range<Duration>) -> impl Iterator<Item = &Disruption> {
+        let faults = self.disruptions.iter();
+        faults.filter(move |fault| {
+            fault.time.start <= time.end && fault.time.end + RECOVERY >= time.start
+        })
+    }
+}
