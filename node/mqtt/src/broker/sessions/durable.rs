@@ -184,10 +184,12 @@ impl Sessions {
                 }
             } else {
                 // Retry for ended sessions too, because the next owner would treat the rows as
-                // queued messages.
+                // queued messages. A lapsed lease can return in the same term.
                 refused.extend(
                     rows.iter()
-                        .filter(|(home, _)| self.may_write(home))
+                        .filter(|(home, _)| {
+                            self.may_write(home) || self.loaded_term(home.shard()) == home.term()
+                        })
                         .cloned(),
                 );
             }

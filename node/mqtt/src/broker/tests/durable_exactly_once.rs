@@ -1,11 +1,18 @@
 //! QoS 2 messages take effect once, despite crashes and takeovers.
 
+use std::time::Duration;
+
 use umbel_core::{
-    ids::{ClientId, NodeId},
+    ids::{ClientId, NodeId, ShardId},
     message::Qos,
 };
+use umbel_storage::{Ledger as _, ProposeError, Table};
 
-use super::fixture::{Fixture, ServerPacket, V5, connect_as};
+use super::{
+    fixture::{Fixture, ServerPacket, V3, V5, connect_as},
+    homes::{durable, subscribe},
+    net::{SHARDS, TestCluster, message},
+};
 use crate::{
     broker::peers::{
         PeerRequest,
@@ -157,4 +164,44 @@ async fn a_late_request_of_an_old_gateway_does_not_occupy_a_released_identifier(
     let mut writer = world.connect(connect_as("writer", V5).persistent()).await;
     writer.publish("a", "second", Qos::ExactlyOnce);
     assert_eq!(reader.payloads(), ["first", "second"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_shard_does_not_repeat_an_exactly_once_message() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5)).await;
+    reader.subscribe("a", Qos::AtMostOnce);
+    let mut writer = world.connect(connect_as("writer", V3).persistent()).await;
+
+    world.ledger.refuse(Some(ProposeError::Busy));
+    assert!(writer.publish("a", "x", Qos::ExactlyOnce).is_empty());
+    world.ledger.refuse(None);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    assert_eq!(writer.receive(), [ServerPacket::PubRec(1, 0)]);
+    assert_eq!(reader.payloads(), ["x"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_row_is_deleted_after_a_lapsed_lease_returns() {
+    let net = TestCluster::new(3).await;
+    let name = net.name_at(1, "reader");
+    let shard = ShardId::for_key(&name, SHARDS);
+    let mut reader = net.connect(1, durable(&name)).await;
+    subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
+    net.converged().await;
+    let published = net
+        .broker(1)
+        .publish_external(message("a", "x", Qos::AtLeastOnce));
+    assert_eq!(published.await, Ok(()));
+
+    let id = reader.messages()[0].id;
+    reader.puback(id);
+    net.lapse_lease(shard, Duration::from_millis(500)).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+
+    let rows = net
+        .ledger
+        .scan(shard, Table::Queue, name.as_bytes(), None, 1);
+    assert!(rows.unwrap().is_empty());
 }

@@ -88,7 +88,11 @@ impl Connections {
                 None => None,
             };
             match reply {
-                Some(SessionResponse::Settled(settled)) if !self.is_retryable(settled) => {
+                // The message has had its effect. If a busy shard failed it, a retry would repeat that.
+                Some(SessionResponse::Settled(settled))
+                    if !self.is_retryable(settled)
+                        && Outcome::from(settled) != Outcome::QuotaExceeded =>
+                {
                     return settled.into();
                 },
                 Some(SessionResponse::Stale) if holder.is_none() => return Outcome::Unavailable,

@@ -327,6 +327,19 @@ impl TestCluster {
         inner.stalled.insert((shard, term), Vec::new());
     }
 
+    /// Lets the owner's lease lapse for a while. It returns in the same term.
+    pub(super) async fn lapse_lease(&self, shard: ShardId, length: std::time::Duration) {
+        let owner = self.links.inner.lock().owners.remove(&shard);
+        self.ledger.refuse(Some(ProposeError::NotOwner));
+        tokio::time::sleep(length).await;
+        self.ledger.refuse(None);
+        self.links
+            .inner
+            .lock()
+            .owners
+            .extend(owner.map(|owner| (shard, owner)));
+    }
+
     /// Counts the held proposals of a term.
     pub(super) fn stalled(&self, shard: ShardId, term: Term) -> usize {
         let inner = self.links.inner.lock();
