@@ -6,10 +6,13 @@ use crate::history::{Disruption, Events};
 
 /// The time for which elections, retries and reconnects continue after a fault.
 const RECOVERY: Duration = Duration::from_secs(5);
+/// The time for which a new owner loads its shard, also after a planned move. The simulation prolongs it.
+const SHARD_LOAD: Duration = Duration::from_secs(3);
 
 impl Events {
     pub(super) fn is_calm(&self, time: Range<Duration>) -> bool {
-        self.disruptions_during(time).next().is_none()
+        self.has_stable_owners(time.start.saturating_sub(SHARD_LOAD)..time.end)
+            && self.disruptions_during(time).next().is_none()
     }
 
     pub(super) fn is_reachable(&self, node: u64, time: Range<Duration>) -> bool {

@@ -34,6 +34,9 @@ enum Fault {
     Transfer,
 }
 
+/// Outlasts the time for which a gateway retries the message of an MQTT 3.1.1 client.
+const OUTAGE: Duration = Duration::from_secs(26);
+
 type Action = Box<dyn FnOnce(&mut World)>;
 
 #[derive(Default)]
@@ -79,6 +82,11 @@ pub(crate) fn plan(schedule: &mut Schedule, length: Duration) {
             schedule.after(length.mul_f64(random()), move |world| inject(world, kind));
         }
     }
+    let has_outage = random_bool(0.06);
+    trace::count("fault: long outage", has_outage.into());
+    if has_outage {
+        schedule.after(length.saturating_sub(OUTAGE), fill_all_disks);
+    }
     // The other points are in the stores on disk, which the simulation replaces.
     let points = POINTS.iter().filter(|point| {
         !["log.", "state.", "snapshot."]
@@ -93,6 +101,18 @@ pub(crate) fn plan(schedule: &mut Schedule, length: Duration) {
         });
     }
     schedule.after(length, |_| ARMED_POINTS.lock().clear());
+}
+
+fn fill_all_disks(world: &mut World) {
+    trace::event(format_args!("FAULT all disks are full for {OUTAGE:?}"));
+    record(world, [], OUTAGE);
+    for machine in world.running.values() {
+        let disk = Arc::clone(&machine.process.disk);
+        disk.visible.set_maintenance_only(true);
+        world
+            .schedule
+            .after(OUTAGE, move |_| disk.visible.set_maintenance_only(false));
+    }
 }
 
 fn inject(world: &mut World, fault: Fault) {

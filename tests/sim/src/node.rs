@@ -27,6 +27,8 @@ use crate::{
     trace,
 };
 
+const GOSSIP_DELAY: Duration = Duration::from_secs(3);
+
 pub(crate) struct Node {
     pub(crate) shards: Arc<Shards>,
     pub(crate) member: Member,
@@ -85,17 +87,20 @@ pub(crate) async fn run(
     )?;
     let mut maps = member.meta.watch();
     tokio::spawn(async move {
-        maps.mark_changed();
-        while maps.changed().await.is_ok() {
+        loop {
             let members: BTreeSet<_> = maps.borrow().members().map(|(id, _)| id).collect();
-            network.lock().set_address_book(
-                id,
-                if members.contains(&id) {
-                    &members
-                } else {
-                    &peers
-                },
-            );
+            let mut book = if members.contains(&id) {
+                members
+            } else {
+                peers.clone()
+            };
+            // Gossip adds the nodes that have joined after this map.
+            let newest = maps.borrow().nodes.keys().next_back().copied();
+            book.extend(network.lock().running().filter(|node| Some(*node) > newest));
+            network.lock().set_address_book(id, &book);
+            if let Ok(Err(_closed)) = tokio::time::timeout(GOSSIP_DELAY, maps.changed()).await {
+                return;
+            }
         }
     });
     serve(&process, settings, shards, member, transport, observer).await

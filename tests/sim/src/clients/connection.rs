@@ -32,6 +32,7 @@ pub(super) struct Connection {
     pub(super) has_session: bool,
     /// The QoS 2 messages that await their PUBREL. A persistent session keeps them for its next connection.
     pub(super) unreleased: BTreeSet<u16>,
+    pub(super) ack_timeout: Duration,
     is_mqtt311: bool,
     client: String,
     stream: DuplexStream,
@@ -59,6 +60,7 @@ impl Connection {
             is_mqtt311: rand::random_bool(0.35),
             gateway,
             has_session: false,
+            ack_timeout: RESPONSE_TIMEOUT,
             client: client.to_owned(),
             buffer: BytesMut::new(),
             backlog: VecDeque::new(),
@@ -234,7 +236,7 @@ impl Connection {
     }
 
     pub(super) async fn acknowledgement(&mut self) -> Option<Packet> {
-        let deadline = Instant::now() + RESPONSE_TIMEOUT;
+        let deadline = Instant::now() + self.ack_timeout;
         loop {
             let packet = timeout_at(deadline, self.poll()).await.ok()??;
             match &packet {

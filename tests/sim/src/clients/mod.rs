@@ -1,5 +1,6 @@
 //! The clients. They reach random nodes, as through a load balancer, and record what they see.
 
+mod clean_sessions;
 mod connection;
 mod devices;
 mod exactly_once;
@@ -95,6 +96,7 @@ pub(crate) async fn start(clients: Arc<Clients>, settings: Settings) -> JoinSet<
     for device in ROAMING_DEVICES {
         tokio::spawn(devices::run(Arc::clone(&clients), device, true));
     }
+    clean_sessions::start(&clients, &mut load);
     load
 }
 

@@ -22,6 +22,8 @@ impl Observer for Clients {
             ..
         } = event
             && *presence == Presence::Offline.as_str()
+            // After a server error, the gateway reports the disconnect before it closes the socket.
+            && *reason != "SERVER_ERROR"
             && client.as_str().starts_with("device")
         {
             trace::event(format_args!(

@@ -1,6 +1,6 @@
 //! Stored messages: ordered queues at QoS 1 and 2, a shared subscription, wills and retained messages.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use rumqttc::v5::mqttbytes::{QoS, v5::Publish};
 use tokio::{sync::mpsc, time::timeout};
@@ -107,6 +107,10 @@ pub(super) async fn publish(clients: Arc<Clients>, topic: &str) {
         else {
             continue;
         };
+        if topic != ORDERED && rand::random_bool(0.7) {
+            // Wait until the gateway gives up.
+            connection.ack_timeout = Duration::from_secs(30);
+        }
         loop {
             pause(0..1_200).await;
             number += 1;

@@ -73,6 +73,10 @@ impl Network {
         self.connects.retain(|(_, to), _| *to != node);
     }
 
+    pub(crate) fn running(&self) -> impl Iterator<Item = NodeId> {
+        self.endpoints.keys().copied()
+    }
+
     pub(crate) fn set_address_book(&mut self, node: NodeId, peers: &BTreeSet<NodeId>) {
         self.links
             .retain(|(from, to), _| *from != node || peers.contains(to));
