@@ -3,9 +3,21 @@
 //! `Instant` uses `CLOCK_MONOTONIC` on Linux, which stops during suspend. A resumed owner would
 //! then trust a lease that has long expired on its followers.
 
-use std::time::Duration;
+use std::{cell::OnceCell, time::Duration};
 
 use rustix::time::{ClockId, clock_gettime};
+use tokio::time::Instant;
+
+thread_local! {
+    /// The same moment on both clocks.
+    static RUNTIME_ORIGIN: OnceCell<(BootInstant, Instant)> = const { OnceCell::new() };
+}
+
+/// Makes the leases of this thread follow tokio's clock, for tests that pause it.
+pub fn use_runtime_clock() {
+    let now = (BootInstant::now(), Instant::now());
+    RUNTIME_ORIGIN.with(|origin| *origin.get_or_init(|| now));
+}
 
 /// Nanoseconds since the machine booted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,6 +28,10 @@ impl BootInstant {
         if let Some(hooks) = umbel_storage::simulation::hooks() {
             return Self::default().plus((hooks.uptime)());
         }
+        if let Some((uptime, origin)) = RUNTIME_ORIGIN.with(|origin| origin.get().copied()) {
+            return uptime.plus(origin.elapsed());
+        }
+
         let now = clock_gettime(ClockId::Boottime);
         let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
         let nanos = u64::try_from(now.tv_nsec).unwrap_or(0);

@@ -40,6 +40,7 @@ mod ticker;
 mod verified_voters;
 pub mod wire;
 
+pub use clock::use_runtime_clock;
 pub use clock_offsets::{ClockOffset, ClockOffsets};
 pub use config::{Config, ConfigError, Identity};
 pub use control::Control;

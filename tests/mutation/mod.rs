@@ -25,7 +25,7 @@ fn fuzz_with_mutations(target: fn(&[u8]) -> bool, seeds: &[Vec<u8>], words: &[&[
         );
     }
 
-    let inputs = sized(20_000, 100_000);
+    let inputs = sized(30_000, 100_000);
     let mut accepted = 0;
     for _ in 0..inputs {
         let input = mutator.next();

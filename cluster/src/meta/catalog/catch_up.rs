@@ -38,7 +38,7 @@ impl CatalogStore {
         let came = Instant::now();
         let whole = async {
             let mut since = self.abreast.0.lock().await;
-            if since.is_some_and(|since| since >= came) {
+            if since.is_some_and(|since| since > came) {
                 return Ok(*self.watch().borrow());
             }
             let began = Instant::now();

@@ -155,6 +155,7 @@ async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
                 Err(CatalogError::Meta(MetaError::NoQuorum | MetaError::Unknown)) => {},
                 Err(error) => panic!("{number}: {error}"),
             }
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
         confirmed
     });

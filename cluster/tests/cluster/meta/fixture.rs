@@ -108,6 +108,7 @@ impl TestCluster {
 
     /// Bootstraps a cluster whose nodes report `release`.
     pub(crate) async fn bootstrap_with_release(release: &'static str) -> Self {
+        umbel_cluster::use_runtime_clock();
         let mut world = Self {
             release,
             net: MemoryNet::new(),

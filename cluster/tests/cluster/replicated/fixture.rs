@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    time::{Instant, sleep, timeout},
+};
 use umbel_cluster::{
     Changed, Config, Control, Owners, Shards, begin_boot,
     link::{Transport, memory::MemoryNet},
@@ -18,7 +21,7 @@ use umbel_storage::{
     memory::{MemoryLog, MemoryState},
 };
 
-pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) const SHARD: ShardId = ShardId(0);
 
 /// A node's disk, which outlives its process.
@@ -67,6 +70,10 @@ impl TestCluster {
         shards: u16,
         adjust: fn(&mut Config),
     ) -> Self {
+        // Tests on one thread run in simulated time.
+        if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+            umbel_cluster::use_runtime_clock();
+        }
         let mut world = Self {
             net,
             shards,

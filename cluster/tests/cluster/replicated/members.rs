@@ -57,7 +57,7 @@ async fn a_transfer_to_an_unreachable_node_changes_nothing() {
     world.put(SHARD, "a", "2").await;
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test(flavor = "multi_thread")]
 async fn transfers_under_load_lose_and_duplicate_no_writes() {
     let world = Arc::new(TestCluster::new(3, 1).await);
     let stop = Arc::new(AtomicBool::new(false));

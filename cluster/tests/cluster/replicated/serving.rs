@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use umbel_cluster::Config;
 use umbel_storage::{Ledger, Table, Write};
 
@@ -77,6 +77,7 @@ async fn f2_a_killed_follower_is_no_reason_for_errors_or_elections() {
         let writes = vec![Write::put(Table::Device, "k", count.to_string().into())];
         let receipt = world.at(owner).shards.propose(SHARD, term, writes);
         assert_eq!(receipt.await, Ok(()), "write {count}");
+        sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(
         world.current_owner(SHARD),
@@ -145,6 +146,7 @@ async fn f12_a_full_follower_rejects_entries_and_catches_up_later() {
     let begun = Instant::now();
     while begun.elapsed() < until_forgotten {
         world.put(SHARD, "a", "1").await;
+        sleep(Duration::from_millis(10)).await;
     }
     let known = world.at(follower).shards.leader(SHARD);
     assert_eq!(known, Some(node(world.wait_for_owner(SHARD).await.0)));
