@@ -164,3 +164,22 @@ fn both_apis_need_the_delete_permission_for_jobs_and_commands() {
         assert_eq!(fleet.aws(&writer, ("DELETE", aws), &[], &empty).status, 401);
     }
 }
+
+#[test]
+fn a_polygon_places_a_device_at_its_site() {
+    const OUTSIDE: &str = "NOT polygon:13,52,13,53,14,53,14,52";
+    let fleet = Fleet::start();
+    fleet.admin_request("PUT", "devices/cam", &json!({"site": "depot"}));
+    let outside = fleet.token("outside", "admin", Some(OUTSIDE));
+    assert_eq!(fleet.get(&outside, "devices/cam").status, 200);
+
+    fleet.define("sites/depot", &json!({"gps": {"lat": 52.5, "lng": 13.4}}));
+    assert_eq!(fleet.get(&outside, "devices/cam").status, 404);
+
+    let moved = fleet.request_as(&outside, "PUT", "sites/depot", &json!({"spec": {}}));
+    assert!(
+        moved.text().contains("could move devices"),
+        "{}",
+        moved.text()
+    );
+}

@@ -166,21 +166,22 @@ impl Catalog {
         found
     }
 
-    /// The roles and tokens whose device scope excludes the devices of a site. A scope such as
-    /// `NOT polygon:…` does so through the site's position, and widens when the site is deleted.
-    pub fn scopes_excluding(&self, site: &Name) -> Vec<(Kind, Name)> {
-        let excludes_site = |resource: &Resource| {
-            any_text(&Json::Object(resource.fields()), "devices", &mut |scope| {
-                self.selector(scope)
-                    .is_ok_and(|query| query.negates_site(site.as_str()))
-            })
+    /// The resources with a query that excludes the devices of a site. `NOT polygon:…` does so
+    /// through the site's position, and widens when the site is deleted.
+    pub fn queries_excluding(&self, site: &Name, now: Timestamp) -> BTreeSet<(Kind, Name)> {
+        let mut excludes_site = |text: &str| {
+            self.selector(text)
+                .is_ok_and(|query| query.negates_site(site.as_str()))
         };
-        let mut found = Vec::new();
-        for kind in [Kind::Role, Kind::Token] {
-            let scopes = self
-                .list(kind, None)
-                .filter(|(_, resource)| excludes_site(resource));
-            found.extend(scopes.map(|(name, _)| (kind, name.clone())));
+        let mut found = BTreeSet::new();
+        for (kind, path, target) in REFERENCES {
+            if matches!(target, Target::Query) {
+                let excluding = self.list(kind, None).filter(|(name, resource)| {
+                    any_text(&Json::Object(resource.fields()), path, &mut excludes_site)
+                        && !self.has_ended(kind, name, resource, now)
+                });
+                found.extend(excluding.map(|(name, _)| (kind, name.clone())));
+            }
         }
         found
     }

@@ -83,6 +83,23 @@ pub(crate) fn moves_devices(catalog: &Catalog, change: &Change) -> bool {
     let (before, after) = specs_before_and_after(catalog, change);
     change.kind == Kind::Group && before.get("query") != after.get("query")
         || change.kind == Kind::Rollout && rollout_record_patch(&after).is_some()
+        || change.kind == Kind::Site
+            && before.get("gps") != after.get("gps")
+            && has_polygon_scope(catalog)
+}
+
+/// A polygon places a device without a position at its site.
+fn has_polygon_scope(catalog: &Catalog) -> bool {
+    let mut holders = catalog
+        .list(Kind::Role, None)
+        .chain(catalog.list(Kind::Token, None));
+    holders.any(|(_, holder)| {
+        let fields = holder.fields();
+        let scope = fields.get("devices").and_then(Json::as_str);
+        scope
+            .and_then(|scope| catalog.selector(scope).ok())
+            .is_some_and(|scope| scope.has_polygon())
+    })
 }
 
 /// The patch that a rollout applies to device records.

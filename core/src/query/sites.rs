@@ -14,6 +14,13 @@ use crate::{
 };
 
 impl Query {
+    pub(crate) fn has_polygon(&self) -> bool {
+        let tokens = tokens(&self.text).unwrap_or_default();
+        tokens
+            .iter()
+            .any(|(_, token)| *token == Token::Word("polygon"))
+    }
+
     /// Extends each `polygon:` term to devices without a position whose site is inside it. Calls
     /// `sites` only if the query has such a term.
     pub fn expand_sites(

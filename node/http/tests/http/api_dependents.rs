@@ -89,7 +89,7 @@ async fn the_members_of_a_group_are_dependents_if_it_gives_them_policies() {
 }
 
 #[tokio::test]
-async fn devices_prevent_the_deletion_of_a_site_or_type_only_if_a_scope_would_widen() {
+async fn devices_prevent_the_deletion_of_a_site_or_type_only_if_a_query_would_widen() {
     let api = Api::new().await;
     api.node
         .add_device("cam", r#"{"site":"hq","type":"camera"}"#)
@@ -100,6 +100,7 @@ async fn devices_prevent_the_deletion_of_a_site_or_type_only_if_a_scope_would_wi
         ("sites/hq", json!({"gps": {"lat": 52.5, "lng": 13.4}})),
         ("types/camera", json!({})),
         ("groups/city", json!({"query": area})),
+        ("groups/country", json!({"query": format!("NOT {area}")})),
         ("roles/inside", json!({"rights": rights, "devices": area})),
         (
             "roles/outside",
@@ -116,9 +117,14 @@ async fn devices_prevent_the_deletion_of_a_site_or_type_only_if_a_scope_would_wi
     let rejected = api.send("DELETE", "/api/v1/sites/hq", &[], "").await;
     assert_eq!(
         rejected.assert_problem(409, "conflict")["dependents"],
-        json!([{"kind": "role", "name": "outside"}, {"kind": "device", "name": "cam"}])
+        json!([{"kind": "group", "name": "country"}, {"kind": "role", "name": "outside"}, {"kind": "device", "name": "cam"}])
     );
-    for path in ["types/camera", "roles/outside", "sites/hq"] {
+    for path in [
+        "types/camera",
+        "roles/outside",
+        "groups/country",
+        "sites/hq",
+    ] {
         let deleted = api
             .send("DELETE", &format!("/api/v1/{path}"), &[], "")
             .await;

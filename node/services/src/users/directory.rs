@@ -125,9 +125,16 @@ impl DirectorySnapshot {
         let groups = catalog
             .dynamic_groups()
             .changed_since(self.source.dynamic_groups());
+        let position = |catalog: &Catalog, site: &Name| {
+            let spec: serde_json::Value =
+                serde_json::from_str(&catalog.get(Kind::Site, site)?.spec).ok()?;
+            spec.get("gps").cloned()
+        };
+        let mut sites = changed(Kind::Site);
+        sites.retain(|site| position(catalog, site) != position(&self.source, site));
         let [mut users, mut tokens, mut sessions] =
             [Kind::User, Kind::Token, Kind::Session].map(changed);
-        if [&roles, &groups, &users, &tokens, &sessions]
+        if [&roles, &groups, &sites, &users, &tokens, &sessions]
             .iter()
             .all(|names| names.is_empty())
         {
@@ -137,19 +144,10 @@ impl DirectorySnapshot {
             source: catalog.clone(),
             ..self.clone()
         };
-        for name in &roles {
-            let resource = catalog.get(Kind::Role, name);
-            next.roles
-                .put(Kind::Role, name, resource.map(|one| one.as_ref().clone()));
-        }
-        for name in &groups {
-            let resource = catalog.dynamic_groups().get(name);
-            next.roles
-                .put(Kind::Group, name, resource.map(|one| one.as_ref().clone()));
-        }
+        next.copy_definitions(&roles, &groups, &sites);
         let holders = |kind, names: &BTreeSet<Name>, wanted| -> Vec<Name> {
-            // Any scope may name a group.
-            if !groups.is_empty() {
+            // Any scope may name a group, or have a polygon around a site.
+            if !groups.is_empty() || !sites.is_empty() {
                 return catalog
                     .list(wanted, None)
                     .map(|(name, _)| name.clone())
@@ -184,6 +182,27 @@ impl DirectorySnapshot {
             next.add_session(&name, session);
         }
         Some(next)
+    }
+
+    /// Copies the changed resources that permissions depend on.
+    fn copy_definitions(
+        &mut self,
+        roles: &BTreeSet<Name>,
+        groups: &BTreeSet<Name>,
+        sites: &BTreeSet<Name>,
+    ) {
+        for (kind, names) in [(Kind::Role, roles), (Kind::Site, sites)] {
+            for name in names {
+                let resource = self.source.get(kind, name);
+                self.roles
+                    .put(kind, name, resource.map(|one| one.as_ref().clone()));
+            }
+        }
+        for name in groups {
+            let resource = self.source.dynamic_groups().get(name);
+            self.roles
+                .put(Kind::Group, name, resource.map(|one| one.as_ref().clone()));
+        }
     }
 
     /// Removes what these users, tokens and sessions of an earlier catalog have added.

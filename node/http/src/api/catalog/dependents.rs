@@ -30,13 +30,13 @@ pub(super) fn of_resources(resources: impl IntoIterator<Item = (Kind, Name)>) ->
     resources.into_iter().map(dependent).collect()
 }
 
-/// Finds the resources that refer to a resource, or whose device scope would widen without it.
+/// Finds the resources that refer to a resource, or whose device query would widen without it.
 pub(super) fn in_catalog(context: &Context, kind: Kind, name: &Name) -> Vec<Dependent> {
     let now = context.services.clock.wall();
     read(context, |catalog| {
         let mut resources = catalog.dependents(kind, name, now);
         if kind == Kind::Site {
-            resources.extend(catalog.scopes_excluding(name));
+            resources.extend(catalog.queries_excluding(name, now));
         }
         of_resources(resources)
     })
