@@ -6,6 +6,7 @@
 
 use std::{
     fmt,
+    pin::pin,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -19,7 +20,7 @@ use umbel_core::{
     overload::{LOW_MEMORY, Load},
 };
 
-use super::{RequestError, Session, retry::RETRY_TIMEOUT};
+use super::{RequestError, Session, reply::AckKind, retry::RETRY_TIMEOUT};
 use crate::{
     broker::{CatalogLease, Connections},
     close::{Close, CloseCause},
@@ -50,6 +51,7 @@ pub(super) struct Held {
 enum WaitResult {
     /// The result of a wait for the catalog or for memory.
     Node(Result<(), RequestError>),
+    Subscribed,
     Admission {
         admission: PublishAdmission,
         waited: Duration,
@@ -135,29 +137,52 @@ impl Session {
         if self.is_finishing {
             return self.on_publish(publish, PublishAdmission::default(), out);
         }
+
+        // The response to a request would be lost if it overtook the retry of a SUBSCRIBE.
+        if self.mailbox.is_proxy()
+            && publish.topic.starts_with('$')
+            && let Some(subscribe) = self
+                .unfinished(|kind| matches!(kind, AckKind::SubAck(_)))
+                .pop()
+        {
+            let wait = subscribe.outcome().map(|_| WaitResult::Subscribed);
+            self.hold_and_read_ahead(publish, wait, READ_AHEAD_AFTER);
+            return Ok(());
+        }
+
         let waited = Duration::from_millis(self.shadow_wait_ms.into());
-        let mut decision = match self.broker.admit(self.client(), &publish, waited) {
+        let decision = match self.broker.admit(self.client(), &publish, waited) {
             PublishTurn::Now(admission) => return self.on_publish(publish, admission, out),
             PublishTurn::Later(decision) => decision,
         };
 
         let is_confirmed = self.held.is_some();
         let since = Instant::now();
-        let answer_pings_from = since + READ_AHEAD_AFTER.saturating_sub(waited);
+        let wait = decision.map(move |admission| WaitResult::Admission {
+            admission,
+            waited: waited + since.elapsed(),
+            is_confirmed,
+        });
+        self.hold_and_read_ahead(publish, wait, READ_AHEAD_AFTER.saturating_sub(waited));
+        Ok(())
+    }
+
+    fn hold_and_read_ahead(
+        &mut self,
+        publish: Publish,
+        wait: impl Future<Output = WaitResult> + Send + 'static,
+        after: Duration,
+    ) {
+        let answer_pings_from = Instant::now() + after;
         let wait = async move {
+            let mut wait = pin!(wait);
             // The timer only wakes the connection.
-            let admission = match timeout_at(answer_pings_from, &mut decision).await {
-                Ok(admission) => admission,
-                Err(_elapsed) => decision.await,
-            };
-            WaitResult::Admission {
-                admission,
-                waited: waited + since.elapsed(),
-                is_confirmed,
+            match timeout_at(answer_pings_from, &mut wait).await {
+                Ok(result) => result,
+                Err(_elapsed) => wait.await,
             }
         };
         self.hold(publish, Box::pin(wait), Some(answer_pings_from));
-        Ok(())
     }
 
     fn hold(
@@ -200,6 +225,10 @@ impl Session {
         cx.waker().wake_by_ref();
         match outcome {
             WaitResult::Node(Ok(())) => self.admit_or_hold(publish, out),
+            WaitResult::Subscribed => {
+                self.held = None;
+                self.publish_or_hold(publish, None, out)
+            },
             WaitResult::Node(Err(error)) => {
                 self.held = None;
                 self.reject_for_now(publish, error, out)

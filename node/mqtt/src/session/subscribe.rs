@@ -89,8 +89,11 @@ impl Session {
 
     /// Returns the unfinished requests of a kind. SUBSCRIBE and UNSUBSCRIBE wait for each other, or
     /// the retry of an earlier one could undo a later one.
-    fn unfinished(&self, is_kind: fn(&AckKind) -> bool) -> Vec<Pending> {
-        let replies = self.replies.iter().filter(|reply| is_kind(&reply.what));
+    pub(super) fn unfinished(&self, is_kind: fn(&AckKind) -> bool) -> Vec<Pending> {
+        let replies = self
+            .replies
+            .iter()
+            .filter(|reply| is_kind(&reply.what) && reply.after.known().is_none());
         replies.map(|reply| reply.after.clone()).collect()
     }
 

@@ -290,3 +290,26 @@ async fn g7_a_waiting_connection_notices_a_close_within_a_second() {
         assert_eq!(node.broker.totals().connected, 0, "after {waited_ms} ms");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shadow_request_does_not_overtake_a_retried_subscribe() {
+    let ledger = MemoryLedger::new(1);
+    let node = Node::start(ledger.clone(), Arc::default(), Boot(1)).await;
+    let mut device = node.connect(connect_as("d0", V3).persistent()).await;
+    ledger.refuse(Some(ProposeError::Busy));
+    assert_eq!(
+        device.subscribe("$aws/things/d0/shadow/update/accepted", Qos::AtMostOnce),
+        []
+    );
+    ledger.refuse(None);
+
+    update(&mut device, 0);
+
+    eventually("the response arrives", || {
+        device
+            .receive()
+            .iter()
+            .any(|packet| matches!(packet, ServerPacket::Publish(_)))
+    })
+    .await;
+}

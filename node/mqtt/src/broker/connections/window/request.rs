@@ -195,10 +195,10 @@ impl Connections {
         ask: SessionRequest,
     ) -> impl Future<Output = Option<SessionResponse>> + Send + 'static + use<> {
         let (connections, window) = (Arc::clone(self), Arc::clone(window));
-        let began = Instant::now();
         let outage_timeout = self.common.config.timeout_scale.apply(OUTAGE_TIMEOUT);
         let is_subscribe = matches!(ask, SessionRequest::Subscribe(..));
         async move {
+            let began = Instant::now();
             let mut available_at = began;
             loop {
                 match connections

@@ -328,7 +328,7 @@ impl TestCluster {
     }
 
     /// Lets the owner's lease lapse for a while. It returns in the same term.
-    pub(super) async fn lapse_lease(&self, shard: ShardId, length: std::time::Duration) {
+    pub(super) async fn lapse_lease(&self, shard: ShardId, length: Duration) {
         let owner = self.links.inner.lock().owners.remove(&shard);
         self.ledger.refuse(Some(ProposeError::NotOwner));
         tokio::time::sleep(length).await;
