@@ -20,8 +20,9 @@ impl FleetRouter {
         if self.local().shard(&client).is_owned() {
             return self.local().resend(&device, &missed).await;
         }
+        let is_command = |item: &Missed| matches!(item, Missed::Executions | Missed::Command(_));
         match self.executions() {
-            Ok(executions) if missed.contains(&Missed::Executions) => executions
+            Ok(executions) if missed.iter().any(is_command) => executions
                 .request(&client, Request::Listening)
                 .await
                 .map(drop),

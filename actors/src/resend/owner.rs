@@ -30,6 +30,8 @@ impl LocalFleet {
         for item in missed {
             match item {
                 Missed::Executions => shard.executions.record(&client, Activity::Reachable),
+                Missed::Command(id) => shard.executions.record_loss(&client, Some(id.clone()))?,
+                Missed::Jobs => shard.executions.record_loss(&client, None)?,
                 Missed::Delta(kind) => kinds.push(kind.clone()),
                 Missed::AllDeltas => kinds.extend(shadow_kinds(shard, &client)?),
             }

@@ -15,10 +15,13 @@ use crate::{
 /// The stored state whose messages a device may have missed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Missed {
-    /// The unanswered commands and the next queued job.
+    /// All unanswered commands and the next queued job, if the lost message is unknown.
     Executions,
     Delta(ShadowKind),
     AllDeltas,
+    /// Holds the execution ID.
+    Command(String),
+    Jobs,
 }
 
 /// Publishes the part of `missed` that is still pending. Writes no device state.
@@ -56,8 +59,10 @@ mod tests {
                 Missed::Executions,
                 Missed::Delta(ShadowKind::Classic),
                 Missed::AllDeltas,
+                Missed::Command("c".to_owned()),
+                Missed::Jobs,
             ],
         });
-        assert_eq!(hex(&request), "2701640300010002");
+        assert_eq!(hex(&request), "270164050001000203016304");
     }
 }

@@ -211,6 +211,11 @@ impl Executor<'_> {
         for (device, activity) in inbox.take_activities() {
             tenure.tracker.on_activity(&device, activity, now);
         }
+        for (device, command) in inbox.take_losses() {
+            tenure
+                .tracker
+                .on_message_lost(&device, command.as_deref(), now);
+        }
         let context = Context {
             store: self.shard.as_ref(),
             rollouts,

@@ -1,7 +1,7 @@
 //! The work queue of a shard's executor.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::atomic::{AtomicBool, Ordering},
 };
 
@@ -34,6 +34,8 @@ pub(crate) struct Inbox {
     waiting: Mutex<VecDeque<(Work, Responder)>>,
     /// One entry for a device at most.
     activities: Mutex<BTreeMap<ClientId, Activity>>,
+    /// Lost messages: the execution ID of a command, or `None` for job notifications.
+    lost: Mutex<BTreeSet<(ClientId, Option<String>)>>,
     is_watching: AtomicBool,
     pub(super) prompt: Notify,
     pub(super) sites: Mutex<SiteIndex>,
@@ -53,6 +55,24 @@ impl Inbox {
         let noted = activities.entry(device.clone()).or_insert(activity);
         *noted = activity.max(*noted);
         self.prompt.notify_one();
+    }
+
+    pub(crate) fn record_loss(
+        &self,
+        device: &ClientId,
+        command: Option<String>,
+    ) -> Result<(), Refused> {
+        let mut lost = self.lost.lock();
+        if lost.len() >= WAITING_MAX {
+            return Err(Refused::Overloaded);
+        }
+        lost.insert((device.clone(), command));
+        self.prompt.notify_one();
+        Ok(())
+    }
+
+    pub(super) fn take_losses(&self) -> BTreeSet<(ClientId, Option<String>)> {
+        std::mem::take(&mut self.lost.lock())
     }
 
     pub(super) fn watch(&self, is_watching: bool) {

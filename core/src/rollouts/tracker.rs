@@ -158,6 +158,21 @@ impl Tracker {
         }
     }
 
+    /// Resends the command with this execution ID, or without an ID the job notifications. Other
+    /// commands may have arrived, and must not run twice.
+    pub fn on_message_lost(&mut self, device: &ClientId, command: Option<&str>, now: Timestamp) {
+        let lost = self.open_of(device).filter(|execution| match command {
+            Some(id) => execution.is_command() && super::commands::id(execution) == id,
+            None => !execution.is_command() && execution.status == Status::Queued,
+        });
+        for key in lost
+            .map(|execution| execution.key.clone())
+            .collect::<Vec<_>>()
+        {
+            self.schedule_notification(&key, now + WAKE_DELAY);
+        }
+    }
+
     /// Returns the time until the next work is due, or `None` if nothing is scheduled.
     pub fn idle_for(&self, now: Timestamp) -> Option<Duration> {
         if self.due.is_empty() && self.backlog.is_empty() {

@@ -28,8 +28,8 @@ const BACKOFF: Backoff = Backoff {
 };
 /// Poll interval for a device that is offline or has a backlog.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// A device that misses the deltas of more shadows gets those of all its shadows.
-const DELTAS_MAX: usize = 1_000;
+/// A device that misses more messages gets all its deltas or commands.
+const MISSED_MAX: usize = 1_000;
 
 /// Returns the device and the source of a message that the shard owner can rebuild.
 pub(crate) fn source_of(message: &Message) -> Option<(DeviceId, Missed)> {
@@ -43,15 +43,20 @@ pub(crate) fn source_of(message: &Message) -> Option<(DeviceId, Missed)> {
         return Some((topic.device, Missed::Delta(topic.shadow)));
     }
 
-    let (device, is_execution) = if let Some(rest) = topic.strip_prefix("$aws/commands/things/") {
+    if let Some(rest) = topic.strip_prefix("$aws/commands/things/") {
         let (device, rest) = rest.split_once("/executions/")?;
-        (device, rest.split('/').nth(1) == Some("request"))
-    } else {
-        let (device, rest) = topic.strip_prefix("$aws/things/")?.split_once('/')?;
-        (device, rest.starts_with("jobs/notify"))
-    };
-    let device = DeviceId::parse(is_execution.then_some(device)?).ok()?;
-    Some((device, Missed::Executions))
+        let (id, _) = rest
+            .split_once('/')
+            .filter(|(_, rest)| rest.starts_with("request"))?;
+        return Some((
+            DeviceId::parse(device).ok()?,
+            Missed::Command(id.to_owned()),
+        ));
+    }
+
+    let (device, rest) = topic.strip_prefix("$aws/things/")?.split_once('/')?;
+    rest.strip_prefix("jobs/notify")?;
+    Some((DeviceId::parse(device).ok()?, Missed::Jobs))
 }
 
 /// The devices that wait for a resend. Its lock is a leaf: a caller may hold any other lock.
@@ -90,9 +95,11 @@ impl Resends {
             Entry::default()
         });
 
-        let is_new_delta = matches!(missed, Missed::Delta(_)) && !entry.missed.contains(&missed);
-        let missed = if is_new_delta && entry.missed.len() >= DELTAS_MAX {
+        let is_excess = entry.missed.len() >= MISSED_MAX && !entry.missed.contains(&missed);
+        let missed = if is_excess && matches!(missed, Missed::Delta(_)) {
             Missed::AllDeltas
+        } else if is_excess {
+            Missed::Executions
         } else {
             missed
         };

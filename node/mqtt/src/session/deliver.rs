@@ -108,7 +108,7 @@ impl Session {
         if !self.policy.may_receive(&message.topic) {
             return self.skip(queued, metrics::DropReason::NotAuthorized);
         }
-        let delta = Delta::parse(self.client(), message);
+        let delta = Delta::parse(self.client(), message).filter(|_| queued.share.is_none());
         if let (Some(delta), Some(sent)) = (&delta, &self.deltas)
             && sent.covers(delta)
         {

@@ -74,6 +74,25 @@ async fn set_desired(node: &Node, shadow: &str) {
         .unwrap();
 }
 
+async fn invoke(node: &Node, command: &str) {
+    let name = Name::parse(command).unwrap();
+    let invocation = Box::new(Invocation {
+        command: Catalog::default().command(&name, None),
+        delivery: Delivery::UntilAnswered,
+        expires: Duration::from_hours(1),
+        timeout: None,
+        by: String::new(),
+        annotations: String::new(),
+    });
+    let request = execution::Request::Invoke(name, invocation);
+    let executions = node.router.executions().unwrap();
+    executions
+        .request(&ClientId::parse("d").unwrap(), request)
+        .await
+        .unwrap()
+        .unwrap();
+}
+
 /// Reads and acknowledges for a minute. Returns the topics other than `noise`.
 async fn drain(node: &Node, client: &mut Client) -> Vec<String> {
     let mut topics = Vec::new();
@@ -94,29 +113,16 @@ async fn drain(node: &Node, client: &mut Client) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_reaches_the_device_after_its_queue_drains() {
+async fn only_the_dropped_command_is_resent_after_the_queue_drains() {
     for connect in [connect_as("d", V5), connect_as("d", V5).persistent()] {
         let node = start().await;
         let filter = "$aws/commands/things/d/executions/+/request/#";
         let mut device = subscribe(&node, connect, filter, Qos::AtLeastOnce).await;
-        fill_queue(&node).await;
+        invoke(&node, "dispense").await;
+        drain(&node, &mut device).await;
 
-        let name = Name::parse("stop").unwrap();
-        let invocation = Box::new(Invocation {
-            command: Catalog::default().command(&name, None),
-            delivery: Delivery::UntilAnswered,
-            expires: Duration::from_hours(1),
-            timeout: None,
-            by: String::new(),
-            annotations: String::new(),
-        });
-        let request = execution::Request::Invoke(name, invocation);
-        let executions = node.router.executions().unwrap();
-        executions
-            .request(&ClientId::parse("d").unwrap(), request)
-            .await
-            .unwrap()
-            .unwrap();
+        fill_queue(&node).await;
+        invoke(&node, "stop").await;
 
         assert_eq!(drain(&node, &mut device).await.len(), 1);
     }
@@ -182,4 +188,13 @@ async fn a_late_delta_does_not_follow_a_newer_one() {
         publish(&node, CONFIG_DELTA, delta(version)).await;
     }
     assert_eq!(device.payloads(), [2, 3].map(delta));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shared_subscription_gets_its_own_copy_of_a_delta() {
+    let node = start().await;
+    let mut device = subscribe(&node, connect_as("d", V5), DELTAS, Qos::AtMostOnce).await;
+    device.subscribe(&format!("$share/g/{DELTAS}"), Qos::AtLeastOnce);
+    set_desired(&node, "config").await;
+    assert_eq!(drain(&node, &mut device).await, [CONFIG_DELTA; 2]);
 }
