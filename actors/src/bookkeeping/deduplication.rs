@@ -52,6 +52,8 @@ pub(crate) enum Outcome {
     Shadow { version: u64, at: Timestamp },
     Edited,
     Deleted,
+    /// Rejected for a version that the shadow had not reached. Since 0.4.
+    Conflict,
 }
 
 /// In-memory index of the applied request IDs.

@@ -66,9 +66,11 @@ pub(crate) async fn decide(
 
 /// Deduplication data of a command from another node.
 pub(super) struct DedupInfo {
-    id: RequestId,
+    pub(super) id: RequestId,
     /// The shadow operation and the shadow's current version.
-    shadow: Option<(shadow::Verb, u64)>,
+    pub(super) shadow: Option<(shadow::Verb, u64)>,
+    /// The payload of a shadow request whose response is published.
+    pub(super) payload: Option<bytes::Bytes>,
 }
 
 impl DedupInfo {
@@ -110,6 +112,7 @@ impl CommandContext<'_> {
         let mut memo = call.map(|call| DedupInfo {
             id: call.id,
             shadow: None,
+            payload: None,
         });
         let input = match work {
             Work::Input(input) => *input,
@@ -144,6 +147,7 @@ impl CommandContext<'_> {
                 }
                 if let Some(memo) = &mut memo {
                     memo.shadow = Some((request.verb, current.version()));
+                    memo.payload = request.origin.is_mqtt().then(|| request.payload.clone());
                 }
                 Input::Shadow { current, request }
             },
@@ -276,6 +280,7 @@ impl CommandContext<'_> {
                 Loaded::NotYet | Loaded::Missing => (Reply::NotFound, Vec::new()),
             },
             (Outcome::Deleted, Work::Input(_)) => (Reply::Done, Vec::new()),
+            (Outcome::Conflict, Work::Shadow(request)) => self.replay_conflict(&request)?,
             (Outcome::Shadow { version, at }, Work::Shadow(request)) => {
                 let device = self.slot.id().as_device().ok_or(Refused::Unknown)?;
                 let current = hot.load_shadow(self.shard, self.slot, &request.shadow)?;
@@ -359,6 +364,7 @@ impl CommandContext<'_> {
         let mut next = Some((record, shadow));
         let is_commit = |effect: &Effect| matches!(effect, Effect::Persist(_));
         if !effects.iter().any(is_commit) {
+            self.persist_conflict(memo, &effects).await?;
             // A read is valid only if this node is still the owner afterward. An in-memory change
             // must also get its timers.
             self.shard.ensure_term_for(self.slot.id(), self.term)?;

@@ -10,6 +10,7 @@
 pub(crate) mod adopt;
 mod cache;
 mod commit;
+mod conflict;
 mod decide;
 mod heartbeat_timeout;
 pub(crate) mod one_shot;

@@ -284,3 +284,18 @@ async fn a_committed_but_unpublished_update_keeps_its_version_after_a_crash() {
         3
     );
 }
+
+#[tokio::test]
+async fn g4_a_retry_does_not_apply_an_update_whose_conflict_was_published() {
+    let world = Fixture::new(fast_config()).await;
+    let device = device("d");
+    for again in [false, true] {
+        world.update("d", DESIRED).await.expect("served");
+        let ahead = request(Verb::Update, r#"{"state":{"desired":{}},"version":2}"#);
+        let id = crate::rpc::RequestId::default();
+        let call = Some(crate::rpc::Call { id, again });
+        let reply = world.router.local().call_shadow(&device, ahead, call).await;
+        assert!(matches!(reply, Ok(Reply::Rejected(_))), "{reply:?}");
+    }
+    assert_eq!(world.version("d").await, 2);
+}
