@@ -93,7 +93,9 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
 
 pub(crate) fn find_bugs(selected: &[Bug]) -> Result<bool> {
     let mut has_found_all = true;
-    for bug in Bug::iter().filter(|bug| selected.is_empty() || selected.contains(bug)) {
+    // Other code normally hides a stale cache. See `docs/simulation.md`.
+    let is_default = |bug: &Bug| selected.is_empty() && *bug != Bug::StaleCache;
+    for bug in Bug::iter().filter(|bug| is_default(bug) || selected.contains(bug)) {
         let found = Mutex::new(BTreeMap::new());
         for_each_seed(0..SEEDS_PER_BUG, &|seed| {
             // The seed must pass without the bug.

@@ -55,7 +55,7 @@ enum Command {
     Campaign(campaign::Options),
     /// Check that the simulation finds each planted bug.
     Bugs {
-        /// Default: all.
+        /// Default: all except `stale-cache`.
         bugs: Vec<Bug>,
     },
 }
