@@ -59,11 +59,10 @@ impl Sessions {
     /// Proposes writes of a session. Completes when they are committed.
     pub(crate) fn write(&self, home: &Mailbox, writes: Vec<Write>) -> Pending {
         let receipt = self.propose_for(home, writes);
-        let has_retries = self.homes.is_following();
         start(Box::pin(async move {
             match receipt.await {
                 // The gateway retries this outcome. A busy shard recovers soon, unlike a full disk.
-                Err(ProposeError::Busy) if has_retries => Outcome::Unavailable,
+                Err(ProposeError::Busy) => Outcome::Unavailable,
                 result => result.into(),
             }
         }))

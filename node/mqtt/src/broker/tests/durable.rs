@@ -171,7 +171,7 @@ async fn suback_waits_for_the_commit() {
     world.ledger.release();
     world.settle().await;
     assert_eq!(reader.receive(), [ServerPacket::SubAck(1, vec![1])]);
-    world.ledger.refuse(Some(ProposeError::Busy));
+    world.ledger.refuse(Some(ProposeError::StorageFull));
     assert_eq!(
         reader.subscribe("b", Qos::AtLeastOnce),
         [ServerPacket::SubAck(2, vec![0x97])]

@@ -90,7 +90,7 @@ impl Connections {
             match reply {
                 // The message has had its effect. If a busy shard failed it, a retry would repeat that.
                 Some(SessionResponse::Settled(settled))
-                    if !self.is_retryable(settled)
+                    if !is_retryable(settled)
                         && Outcome::from(settled) != Outcome::QuotaExceeded =>
                 {
                     return settled.into();
@@ -217,7 +217,7 @@ impl Connections {
                         SessionResponse::Settled(settled)
                         | SessionResponse::Subscribed(_, settled)
                         | SessionResponse::Unsubscribed(_, settled),
-                    ) if connections.is_retryable(settled) => {},
+                    ) if is_retryable(settled) => {},
                     Some(reply) => return Some(reply),
                     None => {},
                 }
@@ -241,11 +241,6 @@ impl Connections {
             peer.reach != Reachability::Connected
                 && owner.is_none_or(|owner| owner.node == peer.node)
         })
-    }
-
-    /// An owner that could not write may have lost its shard, so the next owner may succeed.
-    fn is_retryable(&self, settled: CommitOutcome) -> bool {
-        settled == CommitOutcome::Unavailable && self.sessions.homes.is_following()
     }
 
     /// Returns `Some(None)` if no owner responds, and `None` if the connection is closed.
@@ -306,6 +301,11 @@ impl Connections {
             },
         }
     }
+}
+
+/// The shard was busy, or its owner may have lost it.
+fn is_retryable(settled: CommitOutcome) -> bool {
+    settled == CommitOutcome::Unavailable
 }
 
 /// Grows with the time spent, so that retries do not keep a shard busy.
