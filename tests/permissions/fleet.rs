@@ -56,8 +56,8 @@ pub(super) struct Fleet {
 }
 
 pub(super) struct Token {
-    name: String,
-    secret: String,
+    pub(super) name: String,
+    pub(super) secret: String,
 }
 
 /// A client certificate in a file.

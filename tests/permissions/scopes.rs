@@ -170,7 +170,21 @@ fn a_polygon_places_a_device_at_its_site() {
     const OUTSIDE: &str = "NOT polygon:13,52,13,53,14,53,14,52";
     let fleet = Fleet::start();
     fleet.admin_request("PUT", "devices/cam", &json!({"site": "depot"}));
-    let outside = fleet.token("outside", "admin", Some(OUTSIDE));
+    let read_devices = json!([{"kinds": ["devices"], "verbs": ["read"]}]);
+    let write_sites = json!([{"kinds": ["sites"], "verbs": ["read", "write"]}]);
+    fleet.define(
+        "roles/outside",
+        &json!({"rights": read_devices, "devices": OUTSIDE}),
+    );
+    fleet.define("roles/sites", &json!({"rights": write_sites}));
+    let token = fleet.define(
+        "tokens/outside",
+        &json!({"user": "admin", "roles": ["outside", "sites"]}),
+    );
+    let outside = Token {
+        name: "outside".to_owned(),
+        secret: token["token"].as_str().unwrap().to_owned(),
+    };
     assert_eq!(fleet.get(&outside, "devices/cam").status, 200);
 
     fleet.define("sites/depot", &json!({"gps": {"lat": 52.5, "lng": 13.4}}));

@@ -171,7 +171,7 @@ impl Catalog {
     pub fn queries_excluding(&self, site: &Name, now: Timestamp) -> BTreeSet<(Kind, Name)> {
         let mut excludes_site = |text: &str| {
             self.selector(text)
-                .is_ok_and(|query| query.negates_site(site.as_str()))
+                .is_ok_and(|query| query.has_polygon() && query.negates_site(site.as_str()))
         };
         let mut found = BTreeSet::new();
         for (kind, path, target) in REFERENCES {
