@@ -15,7 +15,7 @@ use std::{
 
 /// This many tests run however busy the machine is.
 const TESTS_MIN: usize = 4;
-const RUNNABLE_THREADS_PER_CORE_MAX: usize = 2;
+const RUNNABLE_THREADS_PER_CORE_MAX: usize = 3;
 const SAMPLES: usize = 20;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 

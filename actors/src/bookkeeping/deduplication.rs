@@ -49,7 +49,10 @@ const FORMAT: u8 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
     Opened(Opened),
-    Shadow { version: u64, at: Timestamp },
+    Shadow {
+        version: u64,
+        at: Timestamp,
+    },
     Edited,
     Deleted,
     /// Rejected for a version that the shadow had not reached. Since 0.4.

@@ -89,15 +89,15 @@ pub(crate) async fn run(
     tokio::spawn(async move {
         loop {
             let members: BTreeSet<_> = maps.borrow().members().map(|(id, _)| id).collect();
-            let mut book = if members.contains(&id) {
+            let mut known = if members.contains(&id) {
                 members
             } else {
                 peers.clone()
             };
             // Gossip adds the nodes that have joined after this map.
             let newest = maps.borrow().nodes.keys().next_back().copied();
-            book.extend(network.lock().running().filter(|node| Some(*node) > newest));
-            network.lock().set_address_book(id, &book);
+            known.extend(network.lock().running().filter(|node| Some(*node) > newest));
+            network.lock().set_address_book(id, &known);
             if let Ok(Err(_closed)) = tokio::time::timeout(GOSSIP_DELAY, maps.changed()).await {
                 return;
             }

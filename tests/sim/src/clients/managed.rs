@@ -140,9 +140,7 @@ impl ManagedDevice {
             },
             _ if message.payload == STALL => {
                 let keep_alive = async { while connection.poll().await.is_some() {} };
-                timeout(trace::random_millis(500..4_000), keep_alive)
-                    .await
-                    .ok();
+                let _elapsed = timeout(trace::random_millis(500..4_000), keep_alive).await;
             },
             _ => {},
         }

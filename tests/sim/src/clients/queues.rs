@@ -87,7 +87,7 @@ async fn receive(clients: &Clients, connection: &mut Connection) {
                     .edit(|events| events.exactly_once.entry(number).or_default().receptions += 1);
             },
             topic if topic.starts_with(RETAINED) => {
-                history.edit(|events| events.deliveries(RETAINED).received.push(number))
+                history.edit(|events| events.deliveries(RETAINED).received.push(number));
             },
             WILLS => {
                 trace::event(format_args!("the will of connection {number} arrives"));
