@@ -107,7 +107,7 @@ pub struct Events {
     pub queues: Vec<QueueEvent>,
     /// Messages that must arrive, in any order: commands, retained messages, and those of shared subscriptions.
     pub unordered: BTreeMap<String, Deliveries>,
-    /// What each subscribed device has learned about its shadows.
+    /// The shadow state that each subscribed device has received.
     pub followers: BTreeMap<String, Follower>,
     /// Updates that one connection has sent without waiting for responses.
     pub bursts: Vec<Burst>,
