@@ -278,8 +278,7 @@ impl SessionDriver for TestSession {
 
     fn close(self, close: Close) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.admission
-                .change(|script| script.events.push(Event::Closed(close)));
+            self.admission.0.lock().events.push(Event::Closed(close));
         })
     }
 }

@@ -1,7 +1,12 @@
 //! Closes a connection: notifies the session immediately, sends DISCONNECT if possible, and closes
 //! the socket last.
 
-use std::{future::poll_fn, pin::Pin, sync::Arc, task::Poll};
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
 
 use tokio::io::{AsyncWriteExt, ReadBuf};
 
@@ -11,12 +16,53 @@ use crate::{
     driver::{Admission, SessionDriver},
     edge::ServerContext,
     packet::{Disconnect, Packet, PacketKind},
+    reason::ReasonCode,
 };
 
 /// Maximum number of bytes to discard while lingering.
 const LINGER_BYTES: usize = 256 * 1024;
 
+/// The closes that a network outage causes for a whole fleet at once. Unlike a [`Close`], it fits
+/// into the padding of a connection.
+#[derive(Clone, Copy)]
+pub(super) enum Loss {
+    Broken,
+    Silent,
+}
+
+impl Loss {
+    pub(super) fn close(self) -> Close {
+        match self {
+            Self::Broken => Close::silent(CloseCause::ConnectionLost),
+            Self::Silent => {
+                Close::with_reason(ReasonCode::KeepAliveTimeout, CloseCause::KeepAliveTimeout)
+            },
+        }
+    }
+}
+
 impl<S: Stream, G: Admission> Connection<S, G> {
+    /// Like [`Self::poll`], but waits for its turn in a mass disconnect. Any wake-up ends that wait,
+    /// so it delays no takeover, message or shutdown.
+    pub(super) fn poll_paced(&mut self, cx: &mut Context<'_>) -> Poll<Close> {
+        if let Some(loss) = self.entered.as_ref().and_then(|entry| entry.lost) {
+            return Poll::Ready(loss.close());
+        }
+
+        let close = ready!(self.poll(cx));
+        let loss = [Loss::Broken, Loss::Silent]
+            .into_iter()
+            .find(|loss| loss.close() == close);
+        if loss.is_some()
+            && let Some(entry) = &mut self.entered
+            && self.edge.registry.closes.defer(entry.place)
+        {
+            entry.lost = loss;
+            return Poll::Pending;
+        }
+        Poll::Ready(close)
+    }
+
     /// Closes the connection. Buffered responses are written before the DISCONNECT.
     pub(super) async fn close(mut self, close: Close) {
         self.edge

@@ -28,7 +28,7 @@ use umbel_core::time::Tick;
 
 pub(crate) use self::opening::open;
 pub use self::stream::Stream;
-use self::timer::Timer;
+use self::{closing::Loss, timer::Timer};
 use crate::{
     codec::Decoder,
     driver::{Admission, SessionDriver},
@@ -78,7 +78,7 @@ impl<S: Stream, G: Admission> Future for ConnectionTask<S, G> {
                     None => *phase = Phase::Done,
                 },
                 Phase::Open(connection) => {
-                    let close = ready!(connection.poll(cx));
+                    let close = ready!(connection.poll_paced(cx));
                     if let Phase::Open(connection) = std::mem::replace(phase, Phase::Done) {
                         *phase = Phase::Closing(Box::pin(connection.close(close)));
                     }
@@ -129,6 +129,8 @@ struct RegistryGuard<G> {
     transport: Transport,
     /// The registry reports when the client closes the socket.
     is_watched: bool,
+    /// Set while the connection waits for its turn to close.
+    lost: Option<Loss>,
 }
 
 impl<G> Drop for RegistryGuard<G> {
@@ -184,6 +186,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             place,
             transport,
             is_watched: false,
+            lost: None,
         });
         self.edge.counters.opened(transport);
         if let Some(gauge) = self.edge.counters.connections(transport, true) {

@@ -11,6 +11,7 @@ use umbel_core::time::Tick;
 
 use super::{
     Connection, Stream,
+    closing::Loss,
     scratch::{lend_write, reclaim_write, with_read},
     timer::Expired,
 };
@@ -89,9 +90,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             Poll::Pending => {},
         }
         self.poll_timer(cx, now).map(|expired| match expired {
-            Expired::KeepAlive => {
-                Close::with_reason(ReasonCode::KeepAliveTimeout, CloseCause::KeepAliveTimeout)
-            },
+            Expired::KeepAlive => Loss::Silent.close(),
             Expired::WriteStall => Close::silent(CloseCause::WriteStalled),
             Expired::Credentials => {
                 Close::with_reason(ReasonCode::NotAuthorized, CloseCause::CredentialsExpired)

@@ -2,6 +2,7 @@
 
 use std::{
     fs::File,
+    future::poll_fn,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -30,7 +31,9 @@ use super::{
     config::ListenerConfig,
     queue::{AcceptQueue, BACKLOG, THROTTLED_BACKLOG},
 };
-use crate::{driver::Admission, edge::ServerContext, peer::Transport, refusal::Refusal};
+use crate::{
+    connection::Stream, driver::Admission, edge::ServerContext, peer::Transport, refusal::Refusal,
+};
 
 /// Pauses after `accept` fails.
 const BACKOFF: Backoff = Backoff {
@@ -52,6 +55,32 @@ const THROTTLE_HOLD: Duration = Duration::from_millis(800);
 /// Maximum wait for the permit of an evicted connection.
 const EVICTION_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// A source of new connections, such as a listening socket.
+pub trait Acceptor: Send + Sync + 'static {
+    type Stream: Stream;
+
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(Self::Stream, SocketAddr)>>;
+
+    /// Limits the connections that wait to be accepted.
+    fn set_backlog(&self, backlog: u16) -> io::Result<()>;
+}
+
+impl Acceptor for TcpListener {
+    type Stream = TcpStream;
+
+    fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
+        Self::poll_accept(self, cx)
+    }
+
+    fn set_backlog(&self, backlog: u16) -> io::Result<()> {
+        // On a listening socket, Linux changes only the backlog.
+        Ok(rustix::net::listen(self, backlog.into())?)
+    }
+}
+
+/// Starts the handshakes of a socket.
+pub(super) type Admit<G, S> = fn(&AcceptLoop<G>, AcceptedSocket<S>);
+
 pub(super) struct AcceptLoop<G> {
     pub(super) config: ListenerConfig,
     pub(super) edge: Arc<ServerContext<G>>,
@@ -60,17 +89,17 @@ pub(super) struct AcceptLoop<G> {
 }
 
 /// A socket for which the node has done no work yet.
-pub(super) struct AcceptedSocket {
-    pub(super) stream: TcpStream,
+pub(super) struct AcceptedSocket<S> {
+    pub(super) stream: S,
     pub(super) address: SocketAddr,
     /// Counts against the connection limit.
     pub(super) permit: OwnedSemaphorePermit,
 }
 
 /// A listening socket and the state of its loop.
-struct Port {
-    listener: TcpListener,
-    queue: AcceptQueue<AcceptedSocket>,
+struct Port<A: Acceptor> {
+    listener: A,
+    queue: AcceptQueue<AcceptedSocket<A::Stream>>,
     coalescing: Coalescing,
     reserve: SpareDescriptor,
     /// Consecutive failures of `accept`.
@@ -81,7 +110,7 @@ struct Port {
 
 impl<G: Admission> AcceptLoop<G> {
     /// Accepts until stopped.
-    pub(super) async fn run(self, listener: TcpListener) {
+    pub(super) async fn run<A: Acceptor>(self, listener: A, admit: Admit<G, A::Stream>) {
         let mut port = Port {
             listener,
             queue: AcceptQueue::new(),
@@ -92,7 +121,7 @@ impl<G: Admission> AcceptLoop<G> {
         };
         let accepting = async {
             loop {
-                self.round(&mut port).await;
+                self.round(&mut port, admit).await;
             }
         };
         self.stop.run_until_cancelled(accepting).await;
@@ -106,7 +135,7 @@ impl<G: Admission> AcceptLoop<G> {
         }
     }
 
-    async fn round(&self, port: &mut Port) {
+    async fn round<A: Acceptor>(&self, port: &mut Port<A>, admit: Admit<G, A::Stream>) {
         if port.queue.is_empty() && port.throttled_until.is_none() {
             let accepted = next(&port.listener, &mut port.coalescing).await;
             self.enqueue(port, accepted).await;
@@ -119,7 +148,7 @@ impl<G: Admission> AcceptLoop<G> {
         } else {
             ACCEPT_BATCH
         } {
-            let Some(accepted) = unconstrained(port.listener.accept()).now_or_never() else {
+            let Some(accepted) = unconstrained(accept(&port.listener)).now_or_never() else {
                 break;
             };
             self.enqueue(port, accepted).await;
@@ -139,7 +168,7 @@ impl<G: Admission> AcceptLoop<G> {
         while admitted < quota
             && let Some(socket) = port.queue.pop()
         {
-            self.admit(socket);
+            admit(self, socket);
             admitted += 1;
         }
         self.update_throttle(port, is_congested);
@@ -151,7 +180,11 @@ impl<G: Admission> AcceptLoop<G> {
         }
     }
 
-    async fn enqueue(&self, port: &mut Port, accepted: io::Result<(TcpStream, SocketAddr)>) {
+    async fn enqueue<A: Acceptor>(
+        &self,
+        port: &mut Port<A>,
+        accepted: io::Result<(A::Stream, SocketAddr)>,
+    ) {
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) if is_connection_error(&error) => return,
@@ -181,7 +214,7 @@ impl<G: Admission> AcceptLoop<G> {
 
     /// Takes a socket that has waited too long. Near the connection limit, sockets give up their
     /// permits sooner, so that new clients and other listeners get some.
-    fn pop_rejected(&self, port: &mut Port) -> Option<AcceptedSocket> {
+    fn pop_rejected<A: Acceptor>(&self, port: &mut Port<A>) -> Option<AcceptedSocket<A::Stream>> {
         if self.edge.connections.available_permits() <= port.queue.len() / 16 {
             port.queue.pop_stale()
         } else {
@@ -203,7 +236,7 @@ impl<G: Admission> AcceptLoop<G> {
     }
 
     /// Shortens the kernel's queue during lasting overload, and restores it afterwards.
-    fn update_throttle(&self, port: &mut Port, is_congested: bool) {
+    fn update_throttle(&self, port: &mut Port<impl Acceptor>, is_congested: bool) {
         let was_throttled = port.throttled_until.is_some();
         let is_tls = matches!(
             self.config.wire.transport(),
@@ -222,18 +255,17 @@ impl<G: Admission> AcceptLoop<G> {
         if is_throttled == was_throttled {
             return;
         }
-        // On a listening socket, Linux changes only the backlog.
         let backlog = if is_throttled {
             THROTTLED_BACKLOG
         } else {
             BACKLOG
         };
-        if let Err(error) = rustix::net::listen(&port.listener, backlog.into()) {
+        if let Err(error) = port.listener.set_backlog(backlog) {
             tracing::warn!(%error, listener = %self.config.id, "cannot change the listen backlog");
         }
     }
 
-    async fn back_off(&self, port: &mut Port, error: &io::Error) {
+    async fn back_off(&self, port: &mut Port<impl Acceptor>, error: &io::Error) {
         if is_exhausted(error) {
             self.edge.counters.accept_exhausted.increment(1);
             for _ in 0..port.reserve.refuse_some(&port.listener) {
@@ -249,24 +281,28 @@ impl<G: Admission> AcceptLoop<G> {
     }
 }
 
+async fn accept<A: Acceptor>(listener: &A) -> io::Result<(A::Stream, SocketAddr)> {
+    poll_fn(|cx| listener.poll_accept(cx)).await
+}
+
 /// Accepts the next connection. During a storm, waits briefly so that connections are accepted in
 /// batches.
-async fn next(
-    listener: &TcpListener,
+async fn next<A: Acceptor>(
+    listener: &A,
     coalescing: &mut Coalescing,
-) -> io::Result<(TcpStream, SocketAddr)> {
+) -> io::Result<(A::Stream, SocketAddr)> {
     // With an exhausted cooperative budget, the queue would appear empty.
     consume_budget().await;
-    if let Some(accepted) = unconstrained(listener.accept()).now_or_never() {
+    if let Some(accepted) = unconstrained(accept(listener)).now_or_never() {
         return accepted;
     }
     while coalescing.should_wait(Instant::now()) {
         sleep(COALESCE_DELAY).await;
-        if let Some(accepted) = listener.accept().now_or_never() {
+        if let Some(accepted) = accept(listener).now_or_never() {
             return accepted;
         }
     }
-    listener.accept().await
+    accept(listener).await
 }
 
 /// A spare file descriptor. When none are left, closing it allows queued connections to be accepted
@@ -282,7 +318,7 @@ impl SpareDescriptor {
     }
 
     /// Accepts and closes some queued connections. Returns their number.
-    fn refuse_some(&mut self, listener: &TcpListener) -> usize {
+    fn refuse_some(&mut self, listener: &impl Acceptor) -> usize {
         self.0 = None;
         let mut cx = Context::from_waker(Waker::noop());
         let accepted = std::iter::from_fn(|| match listener.poll_accept(&mut cx) {

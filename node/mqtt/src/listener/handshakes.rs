@@ -66,36 +66,66 @@ impl<G> Drop for Opening<G> {
 
 impl<G: Admission> AcceptLoop<G> {
     /// Starts the handshakes of a socket in a new task.
-    pub(super) fn admit(&self, socket: AcceptedSocket) {
-        let AcceptedSocket {
-            stream,
-            address,
-            permit,
-        } = socket;
+    pub(super) fn admit_socket(&self, socket: AcceptedSocket<TcpStream>) {
+        let Some(mut arrival) = self.reserve_half_open(socket.address) else {
+            return;
+        };
+        // Acknowledgments are small and latency sensitive. A dead socket fails on the next read.
+        let _is_set = socket.stream.set_nodelay(true);
+        let target = socket.stream.local_addr().ok();
+        arrival.target = target.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()));
+        self.start(socket.stream, arrival, socket.permit);
+    }
+
+    /// Like [`Self::admit_socket`], for any stream of a TCP or TLS listener.
+    pub(super) fn admit_stream<S: Stream>(&self, socket: AcceptedSocket<S>) {
+        if let Some(arrival) = self.reserve_half_open(socket.address) {
+            self.start_tcp_or_tls(socket.stream, arrival, socket.permit);
+        }
+    }
+
+    fn reserve_half_open(&self, address: SocketAddr) -> Option<PendingConnection<G>> {
         let edge = &self.edge;
         // Behind a load balancer, the source address is unknown until the PROXY header is read.
         let source = (!self.config.proxy_protocol).then(|| address.ip());
         let Some(admitted) = edge.half_open.admit(source) else {
             edge.record_refusal(Refusal::HalfOpenLimit, address.ip(), &TOO_MANY);
-            return;
+            return None;
         };
-        // Acknowledgments are small and latency sensitive. A dead socket fails on the next read.
-        let _is_set = stream.set_nodelay(true);
         let transport = self.config.wire.transport();
-        let arrival = PendingConnection {
+        Some(PendingConnection {
             listener: self.config.id.clone(),
             transport,
             address,
-            target: stream
-                .local_addr()
-                .ok()
-                .map(|at| SocketAddr::new(at.ip().to_canonical(), at.port())),
+            target: None,
             edge: Arc::clone(edge),
             admitted,
             opening: Opening::new(Arc::clone(edge), transport),
             upgrade: None,
-        };
-        self.start(stream, arrival, permit);
+        })
+    }
+
+    fn start_tcp_or_tls<S: Stream>(
+        &self,
+        stream: S,
+        arrival: PendingConnection<G>,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let is_proxied = self.config.proxy_protocol;
+        let record = self.config.tls_record_bytes_max;
+        if let TransportConfig::Tls(handle) = self.config.wire.clone() {
+            self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
+                let certificates = certificates_of(&stream);
+                arrival.open(stream, certificates).await
+            });
+        } else {
+            self.spawn(permit, async move {
+                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
+                arrival.open(stream, None).await
+            });
+        }
     }
 
     fn start(
@@ -107,16 +137,9 @@ impl<G: Admission> AcceptLoop<G> {
         let is_proxied = self.config.proxy_protocol;
         let record = self.config.tls_record_bytes_max;
         match self.config.wire.clone() {
-            TransportConfig::Tcp => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                arrival.open(stream, None).await
-            }),
-            TransportConfig::Tls(handle) => self.spawn(permit, async move {
-                let (stream, arrival) = arrival.read_proxy_header(stream, is_proxied).await?;
-                let (stream, arrival) = arrival.accept_tls(stream, (&handle, record)).await?;
-                let certificates = certificates_of(&stream);
-                arrival.open(stream, certificates).await
-            }),
+            TransportConfig::Tcp | TransportConfig::Tls(_) => {
+                self.start_tcp_or_tls(stream, arrival, permit);
+            },
             TransportConfig::Shared(handle, origins, https) => {
                 let tasks = self.tasks.clone();
                 self.tasks.spawn(Box::pin(async move {
@@ -155,11 +178,7 @@ type Step<S, G> = Option<(S, PendingConnection<G>)>;
 
 impl<G: Admission> PendingConnection<G> {
     /// Reads the client's address from the PROXY header.
-    async fn read_proxy_header(
-        mut self,
-        mut stream: TcpStream,
-        is_proxied: bool,
-    ) -> Step<TcpStream, G> {
+    async fn read_proxy_header<S: Stream>(mut self, mut stream: S, is_proxied: bool) -> Step<S, G> {
         if !is_proxied {
             return Some((stream, self));
         }

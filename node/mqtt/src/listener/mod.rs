@@ -1,6 +1,7 @@
 //! MQTT listeners: accept loops, connection limits, handshakes and shutdown.
 
 mod accept;
+mod close_pacer;
 mod coalescing;
 mod config;
 mod half_open;
@@ -14,13 +15,17 @@ mod tests;
 
 use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures_util::future::join;
 use thiserror::Error;
 use tokio::{net::TcpSocket, task::JoinHandle, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use umbel_core::supervision::critical;
 
-use self::accept::AcceptLoop;
-pub use self::config::{ListenerConfig, TransportConfig};
+use self::accept::{AcceptLoop, Admit};
+pub use self::{
+    accept::Acceptor,
+    config::{ListenerConfig, TransportConfig},
+};
 pub(crate) use self::{
     half_open::{HalfOpen, HalfOpenSlot, IdleTimer},
     registry::{Registry, SlotIndex},
@@ -48,6 +53,7 @@ pub struct ListenError {
 pub struct Listeners<G> {
     edge: Arc<ServerContext<G>>,
     addresses: Vec<(ListenerId, SocketAddr)>,
+    configs: Vec<ListenerConfig>,
     loops: Vec<JoinHandle<()>>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -70,38 +76,71 @@ impl<G: Admission> Listeners<G> {
             let address = listener.local_addr().map_err(failed)?;
             bound.push((config, listener, address));
         }
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let (mut addresses, mut loops) = (Vec::new(), Vec::new());
+
+        let mut this = Self {
+            edge: Arc::clone(edge),
+            addresses: Vec::new(),
+            configs: Vec::new(),
+            loops: Vec::new(),
+            tasks: TaskTracker::new(),
+            stop: CancellationToken::new(),
+        };
         for (config, listener, address) in bound {
             let transport = config.wire.transport().label();
             tracing::info!(listener = %config.id, transport, %address, "listening");
-            addresses.push((config.id.clone(), address));
-            let accept = AcceptLoop {
-                config,
-                edge: Arc::clone(edge),
-                tasks: tasks.clone(),
-                stop: stop.clone(),
-            };
-            loops.push(tokio::spawn(critical(
-                "mqtt_listener",
-                accept.run(listener),
-            )));
+            this.addresses.push((config.id.clone(), address));
+            this.configs.push(config.clone());
+            this.start_loop(config, listener, AcceptLoop::admit_socket);
         }
 
         let context = Arc::clone(edge);
-        let cancellation = stop.clone();
-        loops.push(tokio::spawn(critical("mqtt_hangups", async move {
-            cancellation
-                .run_until_cancelled(context.registry.watch_hangups())
-                .await;
-        })));
-        Ok(Self {
-            edge: Arc::clone(edge),
-            addresses,
-            loops,
-            tasks,
-            stop,
-        })
+        let cancellation = this.stop.clone();
+        this.loops
+            .push(tokio::spawn(critical("mqtt_hangups", async move {
+                let registry = &context.registry;
+                cancellation
+                    .run_until_cancelled(join(registry.watch_hangups(), registry.pace_closes()))
+                    .await;
+            })));
+        Ok(this)
+    }
+
+    fn start_loop<A: Acceptor>(
+        &mut self,
+        config: ListenerConfig,
+        acceptor: A,
+        admit: Admit<G, A::Stream>,
+    ) {
+        let accept = AcceptLoop {
+            config,
+            edge: Arc::clone(&self.edge),
+            tasks: self.tasks.clone(),
+            stop: self.stop.clone(),
+        };
+        self.loops.push(tokio::spawn(critical(
+            "mqtt_listener",
+            accept.run(acceptor, admit),
+        )));
+    }
+
+    /// Lets a TCP or TLS listener also accept streams that need no file descriptor, and raises the
+    /// connection limit to `connections_max`. Call it at most once. Returns the listener's address,
+    /// or `None` if there is no such listener.
+    pub fn attach(
+        &mut self,
+        listener: &str,
+        acceptor: impl Acceptor,
+        connections_max: usize,
+    ) -> Option<SocketAddr> {
+        let config = self.configs.iter().find(|config| {
+            config.id.as_str() == listener
+                && matches!(config.wire, TransportConfig::Tcp | TransportConfig::Tls(_))
+        })?;
+        self.start_loop(config.clone(), acceptor, AcceptLoop::admit_stream);
+
+        let additional = connections_max.saturating_sub(self.edge.limits.connections_max);
+        self.edge.connections.add_permits(additional);
+        self.address(listener)
     }
 
     /// Returns the bound address of a listener.

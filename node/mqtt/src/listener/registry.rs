@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::hangups::HangupWatcher;
+use super::{close_pacer::ClosePacer, hangups::HangupWatcher};
 
 /// Interval between batches of wake-ups.
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -21,6 +21,7 @@ const REAUTHORIZE_BATCH_SIZE: usize = 500;
 #[derive(Debug)]
 pub(crate) struct Registry {
     pub(crate) hangups: HangupWatcher,
+    pub(crate) closes: ClosePacer,
     places: Mutex<Slots>,
     /// Connections with a lower slot index must close.
     drained: AtomicU32,
@@ -44,6 +45,7 @@ impl Registry {
         };
         Self {
             hangups: HangupWatcher::default(),
+            closes: ClosePacer::default(),
             places: Mutex::new(places),
             drained: AtomicU32::new(0),
             judged: AtomicU32::new(0),
@@ -83,6 +85,11 @@ impl Registry {
         if let Err(error) = self.hangups.run(wake).await {
             tracing::warn!(%error, "cannot watch for closed sockets: backpressure will use more CPU time");
         }
+    }
+
+    pub(super) async fn pace_closes(&self) {
+        let wake = |slot: SlotIndex| self.wake(slot as usize, slot as usize + 1);
+        self.closes.run(wake).await;
     }
 
     /// Returns whether the connection in this slot must close.
@@ -127,7 +134,7 @@ impl Registry {
         }
         // Connections that open from now on close immediately.
         self.drained.store(u32::MAX, Ordering::Relaxed);
-        self.wake(0, usize::MAX);
+        self.wake(from, usize::MAX);
     }
 
     fn wake(&self, from: usize, to: usize) {

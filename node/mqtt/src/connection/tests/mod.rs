@@ -1,6 +1,7 @@
 //! The driver over in-memory streams, in paused time.
 
 mod flow;
+mod mass_disconnect;
 mod opening;
 mod order;
 mod time;
