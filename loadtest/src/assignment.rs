@@ -28,10 +28,13 @@ pub(crate) struct Assignment {
 }
 
 /// Server addresses and credentials.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Server {
     /// Devices are spread over these addresses, and fail over to the next one.
     pub(crate) addresses: Vec<SocketAddr>,
+    /// Empty, or one listener with a tunnel for each address. Only the checker then uses
+    /// `addresses`, without TLS.
+    pub(crate) in_memory: Vec<SocketAddr>,
     /// Address for devices that publish over HTTP.
     pub(crate) http: Option<SocketAddr>,
     /// Turns TLS on.
@@ -73,6 +76,14 @@ pub(crate) enum Cue {
     Silence,
     /// The app updates the desired state (`[desired]`).
     Change,
+    /// The silent devices reconnect.
+    EndSilence,
+    /// Each device sends this many reports (`[reports]`).
+    Reports(u32),
+    /// The app publishes its next message (`[broadcast]`).
+    Broadcast,
+    /// All connections drop (`[storm]`).
+    Storm,
 }
 
 /// Selection offset for the devices that go silent.
@@ -122,7 +133,20 @@ impl Assignment {
     }
 
     pub(crate) fn is_persistent(&self, device: u32) -> bool {
-        self.is_chosen(device, Some(self.shape.session.persistent), 0.0)
+        // The shift gives the roles of every hundredth device both kinds of session.
+        let nth = self.worker + device * self.workers;
+        device < self.devices() && is_in_share(nth + nth / 100, self.shape.session.persistent, 0.0)
+    }
+
+    pub(crate) fn receives_broadcast(&self, device: u32) -> bool {
+        let sessions = self
+            .shape
+            .broadcast
+            .as_ref()
+            .and_then(|broadcast| broadcast.persistent_sessions);
+        let earlier =
+            f64::from(self.worker + device * self.workers) * self.shape.session.persistent;
+        sessions.is_none_or(|sessions| self.is_persistent(device) && earlier < f64::from(sessions))
     }
 
     /// Chooses a share of the whole fleet, evenly over the workers.
@@ -149,6 +173,7 @@ mod tests {
             shape: Shape::default(),
             server: Server {
                 addresses: Vec::new(),
+                in_memory: Vec::new(),
                 http: None,
                 tls: None,
                 username: None,

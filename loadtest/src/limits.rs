@@ -30,6 +30,8 @@ const TLS_BYTES: u64 = 12_000;
 const SERVER_BYTES: u64 = 700;
 /// Memory of a plain connection with both ends on this machine.
 const LOCAL_BYTES: u64 = KERNEL_BOTH_ENDS + OWN_BYTES + SERVER_BYTES;
+/// Memory of an in-memory device with its subscriptions and session, in a node and in this program.
+const IN_MEMORY_BYTES: u64 = 8000;
 /// Percentage of the available memory that a fleet may use, to avoid the OOM killer.
 pub(crate) const MEMORY_PERCENT: u64 = 90;
 
@@ -58,6 +60,11 @@ pub(crate) struct WorkerPlan {
 
 /// Divides the fleet among workers. The error names the exceeded limit.
 pub(crate) fn divide(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
+    if !server.in_memory.is_empty() {
+        let each = IN_MEMORY_BYTES + server.tls.as_ref().map_or(0, |_| 2 * TLS_BYTES);
+        let text = check_memory(shape.devices.into(), each, available_memory()?)?;
+        return Ok(WorkerPlan { workers: 1, text });
+    }
     // Devices that never retry model arrivals, of which the server may reject most.
     let must_all_connect = shape.connection.retry != RetryPolicy::Never;
     let files = "/proc/sys/fs/file-nr";
@@ -227,6 +234,7 @@ mod tests {
     fn server(address: &str) -> Server {
         Server {
             addresses: vec![address.parse().unwrap()],
+            in_memory: Vec::new(),
             http: None,
             tls: None,
             username: None,

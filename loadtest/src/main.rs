@@ -5,6 +5,7 @@
 //! - `compare` gives Umbel and other brokers the same work in one run, because only ratios are
 //!   meaningful on a shared machine.
 //! - `million` starts a cluster for a million devices and kills some of its nodes.
+//! - `large-node` connects a million devices to one node, or three, through in-memory streams.
 //! - `overload` offers nodes more than their capacity, and checks that they keep working.
 //! - `cluster` measures three nodes, against a single node where the ratio matters.
 //! - `enrol` measures certificate provisioning.
@@ -33,6 +34,7 @@ mod controllers;
 mod enrol;
 mod faces;
 mod interrupt;
+mod large_node;
 mod limits;
 mod measure;
 mod million;
@@ -77,6 +79,8 @@ enum Command {
     Compare(Box<compare::CompareArgs>),
     /// Connect a million devices on this machine, kill nodes, and measure the effect on the devices.
     Million(Box<million::MillionArgs>),
+    /// Run a million realistic devices against one node, or three, through in-memory streams.
+    LargeNode(Box<large_node::LargeNodeArgs>),
     /// Measure the cost per device of a fleet that uses mutual TLS and stores telemetry.
     Fleet(Box<million::fleet::FleetArgs>),
     /// Start nodes, measure their capacity, and check how they handle slow devices, overload and a restart.
@@ -111,6 +115,7 @@ fn main() -> Result<ExitCode> {
         match command {
             Command::Run(args) => return run::run(*args).await,
             Command::Million(args) => return million::run(*args).await,
+            Command::LargeNode(args) => return Box::pin(large_node::run(*args)).await,
             Command::Fleet(args) => return million::fleet::run(*args).await,
             Command::Overload(args) => return until_interrupted(overload::run(*args)).await,
             Command::Compare(args) => return until_interrupted(compare::run(*args)).await,

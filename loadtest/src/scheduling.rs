@@ -26,9 +26,9 @@ pub(crate) const WORKER_BATCH_DELAY: Duration = Duration::from_millis(100);
 /// Niceness of gateways. Otherwise each of the three shard owners, on which everything depends,
 /// would get about 1% of the CPU.
 pub(crate) const GATEWAY_NICE: i32 = 8;
-/// Niceness of workers, because real devices take no CPU time from their servers. Any resulting
-/// delay shows in the latencies.
-pub(crate) const WORKER_NICE: i32 = 14;
+/// Niceness of workers. At a lower priority, busy gateways leave them too little CPU time for their
+/// pings. A late gateway closes no connection whose ping waits in the socket.
+pub(crate) const WORKER_NICE: i32 = GATEWAY_NICE;
 
 /// The threads on which failure detection depends. They get half the niceness: with more, other
 /// load gets gateways declared dead, and with less, shard owners lose their leases.

@@ -26,4 +26,4 @@ mod tests;
 pub mod threads;
 mod warnings;
 
-pub use self::run::main;
+pub use self::run::{main, main_with};

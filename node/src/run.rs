@@ -51,13 +51,18 @@ const UNOPTIMIZED: &str = "This is a debug build: it is slow, and unfit for benc
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses the command line and runs the command.
+pub fn main() -> io::Result<ExitCode> {
+    main_with(|_, _| ())
+}
+
+/// Like [`main`]. The command `node` also calls `on_ready` once the node serves.
 ///
 /// Synchronous on purpose: the binary would otherwise compile every future again.
 #[inline(never)]
-pub fn main() -> io::Result<ExitCode> {
+pub fn main_with(on_ready: fn(&Config, &mut Node)) -> io::Result<ExitCode> {
     let cli = Cli::from_arguments();
     let runtime = threads::builder().build()?;
-    let code = runtime.block_on(run(cli));
+    let code = runtime.block_on(run(cli, on_ready));
     if WAS_INTERRUPTED.load(Ordering::Acquire) {
         // The tasks of an interrupted start would report their cancellation as damage.
         let _ends_with_the_process = ManuallyDrop::new(runtime);
@@ -67,7 +72,7 @@ pub fn main() -> io::Result<ExitCode> {
     Ok(code)
 }
 
-async fn run(cli: Cli) -> ExitCode {
+async fn run(cli: Cli, on_ready: fn(&Config, &mut Node)) -> ExitCode {
     if cfg!(debug_assertions) && matches!(cli.command, Command::Dev(_)) {
         drop(print_line(UNOPTIMIZED));
     }
@@ -75,7 +80,7 @@ async fn run(cli: Cli) -> ExitCode {
         Command::Ctl(args) => return commands::run(args).await,
         Command::Dev(args) if args.nodes > 1 => Box::pin(dev_cluster(&args)).await,
         Command::Dev(args) => return Box::pin(dev_node(args)).await,
-        Command::Node(args) => return Box::pin(node(args)).await,
+        Command::Node(args) => return Box::pin(node(args, on_ready)).await,
         Command::Cluster(args) => return Box::pin(cluster_command(args.command)).await,
         Command::Backup(args) => backup::run(&args).await.and_then(print_line),
         Command::Restore(args) => return Box::pin(restore(&args)).await,
@@ -235,7 +240,7 @@ async fn cluster_command(command: ClusterCommand) -> ExitCode {
     }
 }
 
-async fn node(args: NodeArgs) -> ExitCode {
+async fn node(args: NodeArgs, on_ready: fn(&Config, &mut Node)) -> ExitCode {
     // Print fatal errors in the log's format.
     let asked = config::load(args.config.as_deref(), std::env::vars_os());
     let is_service = std::env::var_os("JOURNAL_STREAM").is_some();
@@ -253,8 +258,9 @@ async fn node(args: NodeArgs) -> ExitCode {
                 is_watched: args.until_eof,
             };
             let path = args.config.as_deref();
+            let ready = |node: &mut Node| on_ready(&loaded.config, node);
             to_node_exit_code(
-                serve(&loaded.config, path, args.ports_file, None, parent, |_| ()).await,
+                serve(&loaded.config, path, args.ports_file, None, parent, ready).await,
             )
         },
     }
@@ -286,7 +292,8 @@ async fn dev_node(args: DevArgs) -> ExitCode {
         Err(code) => code,
         Ok(loaded) => {
             let fleet = dev::SimulatedFleet::from_args(&args);
-            let greet = |at: &Endpoints| {
+            let greet = |node: &mut Node| {
+                let at = node.endpoints();
                 drop(print_line(dev::welcome(&files, at, args.devices)));
                 let ports = ports_json(at, Some(&files.ca));
                 files
@@ -331,7 +338,7 @@ async fn serve<T>(
     ports_file: Option<PathBuf>,
     dev: Option<&dev::Files>,
     parent: Parent,
-    ready: impl FnOnce(&Endpoints) -> T,
+    ready: impl FnOnce(&mut Node) -> T,
 ) -> Result<ExitReason> {
     telemetry::start_log(&config.log)?;
     supervisor::install();
@@ -344,7 +351,7 @@ async fn serve<T>(
     // Never dropped: an interrupted start ends with the process, as in a crash, because closing
     // could hang on an unresponsive disk.
     let mut starting = ManuallyDrop::new(Box::pin(Node::start(config, metrics)));
-    let node = tokio::select! {
+    let mut node = tokio::select! {
         started = &mut *starting => started?,
         never = systemd::extend_start_timeout() => match never {},
         signal = end_request.recv() => {
@@ -356,7 +363,7 @@ async fn serve<T>(
     announce(node.endpoints(), ports_file, dev).await?;
     notify(sd_notify::NotifyState::Status("serves"));
     notify(sd_notify::NotifyState::Ready);
-    let company = ready(node.endpoints());
+    let company = ready(&mut node);
     let watchdog = systemd::watchdog();
     let reloading = tokio::spawn(critical(
         "config_reload",

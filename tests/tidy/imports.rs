@@ -32,6 +32,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     ("edge-python", "edge"),
     ("loadtest", "core testbed"),
+    ("loadtest-node", "mqtt node testbed"),
     ("chaos", "core testbed"),
     (
         "sim",

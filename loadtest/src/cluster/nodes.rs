@@ -323,15 +323,26 @@ impl Nodes {
 
     /// Kills all nodes and restarts them with their data. Returns the start time.
     pub(crate) fn restart(&mut self, plan: &Plan<'_>) -> Result<Instant> {
+        let began = self.respawn(plan)?;
+        for node in &mut self.nodes {
+            ensure!(node.wait_listening()?, "a node has ended");
+        }
+        Ok(began)
+    }
+
+    /// Kills a node, and keeps it in the list for a restart.
+    pub(crate) fn crash(&mut self, n: usize) -> Result<()> {
+        self.nodes.get_mut(n).context("no such node")?.kill()
+    }
+
+    /// Like `restart`, but does not wait for the nodes to report their addresses.
+    pub(crate) fn respawn(&mut self, plan: &Plan<'_>) -> Result<Instant> {
         self.nodes.iter_mut().try_for_each(Process::kill)?;
         let began = Instant::now();
         for (n, node) in self.nodes.iter_mut().enumerate() {
             let folder = plan.folder.join(format!("node-{n}"));
             let config = fs::read_to_string(folder.join("umbel.toml"))?;
             *node = Launcher::new(plan.umbel, &folder, &config)?.spawn()?;
-        }
-        for node in &mut self.nodes {
-            ensure!(node.wait_listening()?, "a node has ended");
         }
         Ok(began)
     }

@@ -56,16 +56,22 @@ impl Certificates {
 
     /// Returns the TOML tables of a listener `mqtts` that accepts the devices.
     pub(crate) fn umbel_listener(&self, address: SocketAddr) -> Result<String> {
-        let [ca, certificate, key] = self.server_files();
         let policy = self.file("policy.json");
         fs::write(&policy, OPEN_POLICY)?;
+        let listener = self.listener_without_policy("mqtts", address);
         Ok(format!(
-            "[tls]\nca = \"{ca}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\"\n\
-             [policy]\ndevice = \"{}\"\n\
-             [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"{address}\"\n\
-             identity = \"shared-certificate\"\ncertificates = [\"{FLEET}\"]\n",
+            "[policy]\ndevice = \"{}\"\n{listener}",
             policy.display()
         ))
+    }
+
+    pub(crate) fn listener_without_policy(&self, name: &str, address: SocketAddr) -> String {
+        let [ca, certificate, key] = self.server_files();
+        format!(
+            "[tls]\nca = \"{ca}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\"\n\
+             [[listener]]\nname = \"{name}\"\nkind = \"tls\"\nbind = \"{address}\"\n\
+             identity = \"shared-certificate\"\ncertificates = [\"{FLEET}\"]\n"
+        )
     }
 
     /// Returns the TLS settings of the devices.

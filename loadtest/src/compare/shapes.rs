@@ -41,6 +41,7 @@ pub(super) async fn run_shape(
         shape: shape.clone(),
         server: Server {
             addresses: vec![broker.address],
+            in_memory: Vec::new(),
             http: None,
             tls: tls.map(Certificates::device_tls),
             username: None,

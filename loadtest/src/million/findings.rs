@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     plan::{ONE_IN, Plan},
-    scenario::{CHANGE, GATEWAY, HOLD, OWNER, Observations, SILENCE},
+    scenario::{CHANGE, GATEWAY, HOLD, OWNER, Observations, SILENCE, TOO_SLOW},
 };
 use crate::{
     measure::{Count, Latency},
@@ -43,6 +43,7 @@ pub(super) fn all(
         figures.owner(),
         figures.silence(),
         figures.change(),
+        figures.whole_run(),
         figures.costs(),
     ];
     parts.concat()
@@ -218,6 +219,33 @@ impl Figures<'_> {
         )]
     }
 
+    fn whole_run(&self) -> Vec<Finding> {
+        let lost =
+            self.report.count(Count::ConnectionsLost) - self.count(GATEWAY, Count::ConnectionsLost);
+        let heartbeat = self.report.shape.heartbeat.every;
+        let slowest = self.report.ping.max_ms / 1000.0;
+        let keeps_up = slowest < heartbeat.duration().as_secs_f64();
+        let advice = if keeps_up {
+            String::new()
+        } else {
+            format!("; {TOO_SLOW}")
+        };
+        vec![
+            Finding::with_target(
+                "connections lost without a killed gateway",
+                "0",
+                lost.to_string(),
+                lost == 0,
+            ),
+            Finding::with_target(
+                "slowest heartbeat",
+                format!("under {heartbeat}"),
+                format!("{slowest:.1} s{advice}"),
+                keeps_up,
+            ),
+        ]
+    }
+
     fn costs(&self) -> Vec<Finding> {
         let hold = self
             .phase(HOLD)
@@ -267,7 +295,7 @@ fn when(after: Option<Duration>) -> String {
 }
 
 /// Formats the percentiles and maximum of a distribution.
-pub(super) fn times(spread: &Percentiles) -> String {
+pub(crate) fn times(spread: &Percentiles) -> String {
     let Percentiles {
         p50_ms,
         p99_ms,

@@ -91,6 +91,7 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
     let test = LoadTest {
         server: Server {
             addresses: addresses.collect::<Result<_>>()?,
+            in_memory: Vec::new(),
             http: None,
             tls: Some(certificates.device_tls()),
             username: None,
@@ -131,7 +132,10 @@ impl FleetArgs {
                 required: true,
                 resume: false,
             },
-            reports: Some(Reports { every: self.every }),
+            reports: Some(Reports {
+                every: self.every,
+                ..Reports::default()
+            }),
             ..Shape::default()
         };
         shape.check()?;

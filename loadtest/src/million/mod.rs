@@ -5,7 +5,7 @@
 //! requires. The cluster is observed from outside, every phase has a timeout, and the run cleans up
 //! its processes, files and kernel settings.
 
-mod findings;
+pub(crate) mod findings;
 pub(crate) mod fleet;
 mod kernel;
 mod namespace;
@@ -103,6 +103,7 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let fleet = LoadTest {
         server: Server {
             addresses: addresses.collect::<Result<_>>()?,
+            in_memory: Vec::new(),
             http: None,
             tls: None,
             username: None,

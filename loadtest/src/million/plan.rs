@@ -136,6 +136,8 @@ impl Plan {
             heartbeat: Heartbeat {
                 every: heartbeat,
                 while_connecting: Some(keep_alive),
+                // On a slow machine, reconnects would only add load. A finding reports late responses.
+                timeout: Some(never),
                 ..Heartbeat::default()
             },
             silence: Some(Silence {

@@ -29,6 +29,9 @@ pub(super) const OWNER: &str = "owner killed";
 pub(super) const SILENCE: &str = "silence";
 pub(super) const CHANGE: &str = "change";
 
+pub(super) const TOO_SLOW: &str =
+    "this machine is too slow for this load: lower --scale or raise --heartbeat";
+
 /// Devices that are read after a failover. Several fall into each of the default shards.
 const PROBES: usize = 60;
 const CONNECTIONS: &str = "umbel_mqtt_connections";
@@ -106,6 +109,7 @@ impl Scenario {
         director.wait_until(self.hold, |_| false).await?;
         seen.held_bytes = self.used_memory()?;
         seen.others_cores = others.cores_since()?;
+        self.wait_for_recovery(&mut director).await?;
 
         let calm = presence.offline()?;
         self.kill_gateway(&mut director, seen).await?;
@@ -138,17 +142,23 @@ impl Scenario {
         // Include all phases since the silence began, and silent devices that were declared offline
         // before they went silent.
         seen.falsely_offline = presence.offline()?.others + before.silent;
-        Ok(())
+        // The final disconnects are not part of the change.
+        director.end_phase().await.map(drop)
     }
 
     /// Waits until the heartbeat latency recovers, so that a fault's effects stay within its phase.
+    /// Fails otherwise, because a further fault would overload the machine.
     async fn wait_for_recovery(&self, director: &mut RunController) -> Result<()> {
         let from = director.latest()?.elapsed_seconds + self.heartbeat.as_secs_f64() / 3.0;
         let is_prompt = |second: &SecondStats| {
             let ping = second.latencies.get(&Latency::Ping);
             second.elapsed_seconds >= from && ping.is_some_and(|ping| ping.p99_ms < HEALTHY_PING_MS)
         };
-        director.wait_until(self.heartbeat * 4, is_prompt).await?;
+        let timeout = PHASE_TIMEOUT.max(self.heartbeat * 4);
+        ensure!(
+            director.wait_until(timeout, is_prompt).await?,
+            "heartbeats took more than {HEALTHY_PING_MS} ms for {timeout:?}; {TOO_SLOW}"
+        );
         Ok(())
     }
 

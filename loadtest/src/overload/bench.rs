@@ -119,6 +119,7 @@ impl<'a> Bench<'a> {
             },
             server: Server {
                 addresses: addresses.collect::<Result<_>>()?,
+                in_memory: Vec::new(),
                 http: None,
                 tls: shape.tls.required.then(|| self.certificates.device_tls()),
                 username: None,

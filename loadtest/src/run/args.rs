@@ -121,6 +121,7 @@ impl RunArgs {
         let identity = target.certificate.clone().zip(target.key.clone());
         Server {
             addresses: target.server.clone(),
+            in_memory: Vec::new(),
             http: target.http,
             tls: target.ca.clone().map(|ca| Tls {
                 ca,

@@ -29,6 +29,23 @@ pub(crate) struct Causes {
 }
 
 impl Causes {
+    /// Returns the increase since an earlier state of the same run.
+    pub(crate) fn since(&self, earlier: &Self) -> Self {
+        let increase = |later: &Option<Counters>, earlier: &Option<Counters>| {
+            let mut counters = later.clone()?;
+            for (cause, count) in earlier.iter().flatten() {
+                *counters.get_mut(cause)? -= count;
+            }
+            counters.retain(|_, count| *count > 0);
+            Some(counters)
+        };
+        Self {
+            closed: increase(&self.closed, &earlier.closed),
+            refused: increase(&self.refused, &earlier.refused),
+            incomplete: BTreeMap::new(),
+        }
+    }
+
     /// Returns the titles and texts for a report.
     pub(crate) fn rows(&self) -> Vec<(&'static str, String)> {
         let list = |counters: &Option<Counters>| match counters {
@@ -91,6 +108,13 @@ impl CauseMonitor {
         scraper.scrape_required("at the end").await;
         report.causes = scraper.causes.clone();
         Ok((report, seconds))
+    }
+
+    /// Returns the causes so far. A node that does not answer keeps its previous counts.
+    pub(crate) async fn current(&self) -> Causes {
+        let mut scraper = self.0.lock().await;
+        scraper.scrape().await;
+        scraper.causes.clone()
     }
 
     /// Calls `restart`, which restarts all nodes, and keeps their counts up to that moment.

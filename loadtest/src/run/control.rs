@@ -1,7 +1,7 @@
 //! Controls a running load test for fault injection: starts phases, triggers cues and observes the
 //! per-second statistics.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use tokio::{
@@ -9,8 +9,11 @@ use tokio::{
     time::timeout,
 };
 
-use super::report::{SecondStats, Stage};
-use crate::assignment::Cue;
+use super::{
+    phases::Phase,
+    report::{SecondStats, Stage},
+};
+use crate::{assignment::Cue, measure::Count};
 
 /// A command to a running load test.
 #[derive(Clone, Copy, Debug)]
@@ -19,32 +22,41 @@ pub(super) enum RunCommand {
     Phase(&'static str),
     /// Trigger a cue now.
     Cue(Cue),
+    /// End the current phase, and return its statistics.
+    EndPhase,
+    /// Also measure this server process.
+    Watch(u32),
 }
 
 /// A command and its acknowledgment channel.
-pub(super) type ControlMessage = (RunCommand, oneshot::Sender<()>);
+pub(super) type ControlMessage = (RunCommand, oneshot::Sender<Option<Phase>>);
 
 /// Controls a run. Dropping it ends the measurement.
 pub(crate) struct RunController {
     directions: mpsc::Sender<ControlMessage>,
+    counts: watch::Receiver<BTreeMap<Count, u64>>,
     seconds: watch::Receiver<Option<SecondStats>>,
 }
 
 /// The run's end of the control channel.
 pub(crate) struct ControlReceiver {
     directions: mpsc::Receiver<ControlMessage>,
+    pub(super) counts: watch::Sender<BTreeMap<Count, u64>>,
     seconds: watch::Sender<Option<SecondStats>>,
 }
 
 pub(crate) fn control_channel() -> (RunController, ControlReceiver) {
     let (ordering, directions) = mpsc::channel(1);
     let (showing, seconds) = watch::channel(None);
+    let (counting, counts) = watch::channel(BTreeMap::new());
     let director = RunController {
         directions: ordering,
+        counts,
         seconds,
     };
     let directed = ControlReceiver {
         directions,
+        counts: counting,
         seconds: showing,
     };
     (director, directed)
@@ -53,14 +65,33 @@ pub(crate) fn control_channel() -> (RunController, ControlReceiver) {
 impl RunController {
     /// Begins the next phase. What is done after this belongs to it.
     pub(crate) async fn phase(&self, name: &'static str) -> Result<()> {
-        self.send(RunCommand::Phase(name)).await
+        self.send(RunCommand::Phase(name)).await.map(drop)
     }
 
     pub(crate) async fn cue(&self, cue: Cue) -> Result<()> {
-        self.send(RunCommand::Cue(cue)).await
+        self.send(RunCommand::Cue(cue)).await.map(drop)
     }
 
-    async fn send(&self, what: RunCommand) -> Result<()> {
+    pub(crate) async fn end_phase(&self) -> Result<Phase> {
+        self.send(RunCommand::EndPhase)
+            .await?
+            .context("it was ended early")
+    }
+
+    pub(crate) async fn watch(&self, pid: u32) -> Result<()> {
+        self.send(RunCommand::Watch(pid)).await.map(drop)
+    }
+
+    /// Returns a count as of the workers' latest samples.
+    pub(crate) fn count(&self, count: Count) -> u64 {
+        self.counts
+            .borrow()
+            .get(&count)
+            .copied()
+            .unwrap_or_default()
+    }
+
+    async fn send(&self, what: RunCommand) -> Result<Option<Phase>> {
         let (done, is_done) = oneshot::channel();
         let told = self.directions.send((what, done)).await;
         told.ok().context("the run has ended")?;

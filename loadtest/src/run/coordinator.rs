@@ -22,7 +22,7 @@ use super::{
 use crate::{
     assignment::{Assignment, Server, WorkerCommand},
     limits,
-    measure::{Count, Latency},
+    measure::{Count, Latency, Sample},
     shape::{Shape, Span},
     worker::{Micros, now},
 };
@@ -150,7 +150,7 @@ impl Run {
         loop {
             tokio::select! {
                 sample = self.workers.next() => match sample? {
-                    Some((worker, sample)) => self.totals.add(worker, sample),
+                    Some((worker, sample)) => self.add_sample(worker, sample),
                     None => break,
                 },
                 () = sleep_until(self.until) => self.advance().await?,
@@ -169,6 +169,13 @@ impl Run {
         Ok(())
     }
 
+    fn add_sample(&mut self, worker: usize, sample: Sample) {
+        self.totals.add(worker, sample);
+        if let Some(directed) = &self.directed {
+            directed.counts.send_replace(self.totals.counts());
+        }
+    }
+
     /// Handles a control command. `None` ends the measurement.
     async fn handle_command(&mut self, directions: Option<ControlMessage>) -> Result<()> {
         let Some((direction, done)) = directions else {
@@ -178,7 +185,16 @@ impl Run {
             }
             return self.finish().await;
         };
+        let mut ended = None;
         match direction {
+            RunCommand::EndPhase => {
+                self.terminal.clear();
+                ended = self
+                    .phases
+                    .end(&mut self.totals, self.server.cost())
+                    .cloned();
+            },
+            RunCommand::Watch(pid) => self.server.add(pid),
             RunCommand::Phase(name) => {
                 self.terminal.clear();
                 eprintln!("{:>5.0} s  {name}", self.started.elapsed().as_secs_f64());
@@ -191,7 +207,7 @@ impl Run {
             },
         }
         // The sender may have stopped waiting.
-        let _gone = done.send(());
+        let _gone = done.send(ended);
         Ok(())
     }
 

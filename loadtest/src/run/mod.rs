@@ -24,7 +24,7 @@ use anyhow::Result;
 
 pub(crate) use self::{
     args::{Changes, RunArgs},
-    causes::CauseMonitor,
+    causes::{CauseMonitor, Causes},
     control::{RunController, control_channel},
     coordinator::LoadTest,
     findings::Finding,

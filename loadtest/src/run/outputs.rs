@@ -31,6 +31,11 @@ pub(crate) struct Outputs {
 }
 
 impl Outputs {
+    /// Sets the file of the HTML page, unless the user has named one. Returns the file.
+    pub(crate) fn default_html(&mut self, path: &str) -> &Path {
+        self.html.get_or_insert_with(|| path.into())
+    }
+
     /// Opens the output for per-second JSON lines.
     pub(crate) fn lines(&self) -> Result<Option<Lines>> {
         let Some(path) = &self.lines else {

@@ -27,6 +27,12 @@ pub(crate) struct Phase {
     pub(crate) server: Option<ServerUsage>,
 }
 
+impl Phase {
+    pub(crate) fn count(&self, count: Count) -> u64 {
+        self.counts.get(&count).copied().unwrap_or_default()
+    }
+}
+
 /// The phases so far.
 #[derive(Default)]
 pub(super) struct Phases {
@@ -66,18 +72,19 @@ impl Phases {
     }
 
     /// Ends the current phase.
-    pub(super) fn end(&mut self, totals: &mut Totals, server: Option<ServerUsage>) {
+    pub(super) fn end(
+        &mut self,
+        totals: &mut Totals,
+        server: Option<ServerUsage>,
+    ) -> Option<&Phase> {
         let latencies = totals.phase_latencies();
-        let Some(ActivePhase {
+        let ActivePhase {
             name,
             at,
             counts: before,
             lost_from,
             server: cost,
-        }) = self.current.take()
-        else {
-            return;
-        };
+        } = self.current.take()?;
         let lost = totals.lost_from().into_iter().map(|(from, now)| {
             let before = lost_from.get(&from).copied();
             (from, now - before.unwrap_or_default())
@@ -101,6 +108,7 @@ impl Phases {
             latencies,
             server,
         });
+        self.done.last()
     }
 
     pub(super) fn into_all(self) -> Vec<Phase> {

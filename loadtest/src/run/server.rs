@@ -26,6 +26,13 @@ impl Processes {
         Ok(Self(pids.iter().map(process).collect::<Result<_>>()?))
     }
 
+    pub(super) fn add(&mut self, pid: u32) {
+        self.0.push(Process {
+            pid,
+            cpu: Duration::ZERO,
+        });
+    }
+
     /// Returns the total usage since the processes started, or `None` without PIDs. Exited
     /// processes count with zero memory.
     pub(super) fn cost(&mut self) -> Option<ServerUsage> {

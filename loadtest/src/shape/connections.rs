@@ -14,6 +14,8 @@ pub(crate) struct Heartbeat {
     pub(crate) by: HeartbeatKind,
     /// Overrides the PINGREQ interval until the measurement begins.
     pub(crate) while_connecting: Option<Span>,
+    /// Time after which a device without a PINGRESP reconnects. Default: the PINGREQ interval.
+    pub(crate) timeout: Option<Span>,
 }
 
 impl Heartbeat {
@@ -36,6 +38,7 @@ impl Default for Heartbeat {
             every: Span::seconds(30),
             by: HeartbeatKind::Ping,
             while_connecting: None,
+            timeout: None,
         }
     }
 }

@@ -74,6 +74,8 @@ pub(crate) struct Session {
     pub(crate) shadow_filters: bool,
     /// A custom topic filter.
     pub(crate) filter: Option<String>,
+    /// Further custom topic filters.
+    pub(crate) filters: Vec<String>,
     /// Share of the fleet with persistent sessions, from 0 to 1.
     pub(crate) persistent: f64,
 }
@@ -85,7 +87,7 @@ impl Session {
             "persistent ({}): a share from 0 to 1",
             self.persistent
         );
-        if let Some(filter) = &self.filter {
+        for filter in self.filter.iter().chain(&self.filters) {
             ensure!(
                 filter.len() < 1000 && rumqttc::valid_filter(filter),
                 "filter: `{filter}` is not a topic filter of less than 1000 bytes"

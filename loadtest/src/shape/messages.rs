@@ -46,12 +46,15 @@ impl Default for Telemetry {
 pub(crate) struct Reports {
     /// Time between two reports of a device.
     pub(crate) every: Span,
+    /// Offset from the start of the measurement.
+    pub(crate) after: Span,
 }
 
 impl Default for Reports {
     fn default() -> Self {
         Self {
             every: Span::seconds(30),
+            after: Span::default(),
         }
     }
 }
@@ -139,6 +142,8 @@ pub(crate) struct Broadcast {
     pub(crate) qos: u8,
     /// The topic that all devices subscribe to.
     pub(crate) topic: String,
+    /// If set, only this many devices with a persistent session subscribe.
+    pub(crate) persistent_sessions: Option<u32>,
 }
 
 impl Default for Broadcast {
@@ -148,6 +153,7 @@ impl Default for Broadcast {
             bytes: 128,
             qos: 1,
             topic: "loadtest/all".to_owned(),
+            persistent_sessions: None,
         }
     }
 }

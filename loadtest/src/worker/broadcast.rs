@@ -1,6 +1,6 @@
 //! Fan-out of one message to the whole fleet.
 //!
-//! The first worker's checker publishes. Every device subscribes and verifies the sequence numbers.
+//! The first worker's checker publishes. The devices subscribe and verify the sequence numbers.
 
 use super::{
     activity::{Activity, ClientContext},
@@ -14,7 +14,7 @@ use super::{
     wheel::TICK,
 };
 use crate::{
-    assignment::Assignment,
+    assignment::{Assignment, Cue},
     measure::{Count, Latency},
     shape,
 };
@@ -38,6 +38,7 @@ pub(super) struct Broadcast {
 /// Reception state of a device.
 #[derive(Clone, Copy)]
 enum ReceiveState {
+    Unsubscribed,
     /// A slow or flapping device, whose losses are not the server's fault.
     Unchecked,
     /// No message since the reconnect.
@@ -47,11 +48,18 @@ enum ReceiveState {
 
 impl Broadcast {
     pub(super) fn new(settings: shape::Broadcast, index: u8, assignment: &Assignment) -> Self {
+        let state = |device| {
+            if assignment.receives_broadcast(device) {
+                ReceiveState::All(Sequence::default())
+            } else {
+                ReceiveState::Unsubscribed
+            }
+        };
         Self {
             index,
             run: assignment.run,
             speaker: (assignment.worker == 0).then(|| assignment.devices()),
-            heard: vec![ReceiveState::All(Sequence::default()); assignment.devices() as usize],
+            heard: (0..assignment.devices()).map(state).collect(),
             missed: 0,
             highest: 0,
             due: NEVER,
@@ -70,7 +78,7 @@ impl Broadcast {
     fn missing(&self) -> u64 {
         let missing = self.heard.iter().map(|heard| match heard {
             ReceiveState::All(sequence) => sequence.missing(self.highest).into(),
-            ReceiveState::Reconnected | ReceiveState::Unchecked => 0,
+            ReceiveState::Reconnected | ReceiveState::Unchecked | ReceiveState::Unsubscribed => 0,
         });
         missing.sum()
     }
@@ -79,11 +87,26 @@ impl Broadcast {
 impl Activity for Broadcast {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         for (device, heard) in self.heard.iter_mut().enumerate() {
-            if !assignment.is_steady(device as u32) {
+            if !assignment.is_steady(device as u32) && assignment.receives_broadcast(device as u32)
+            {
                 *heard = ReceiveState::Unchecked;
             }
         }
         self.due = (at + self.settings.every.micros()).next_multiple_of(TICK);
+    }
+
+    fn cue(&mut self, cue: Cue, at: Micros, assignment: &Assignment) {
+        match cue {
+            Cue::Broadcast => self.due = at.next_multiple_of(TICK),
+            Cue::EndSilence => {
+                for (device, heard) in (0..).zip(&mut self.heard) {
+                    if assignment.is_silenced(device) && assignment.receives_broadcast(device) {
+                        *heard = ReceiveState::Reconnected;
+                    }
+                }
+            },
+            _ => {},
+        }
     }
 
     fn finish(&mut self, at: Micros) {
@@ -123,7 +146,9 @@ impl Activity for Broadcast {
     }
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
-        if client != names.checker() {
+        if client != names.checker()
+            && !matches!(self.heard[client as usize], ReceiveState::Unsubscribed)
+        {
             filters.push(self.settings.topic.clone());
         }
     }

@@ -15,7 +15,10 @@ use super::{
     stats::Stats,
     wheel::TICK,
 };
-use crate::{assignment::Assignment, shape};
+use crate::{
+    assignment::{Assignment, Cue},
+    shape,
+};
 
 pub(super) struct Churn {
     reason: ChurnKind,
@@ -52,6 +55,12 @@ impl Activity for Churn {
                 ChurnKind::Storm(storm) if is_steady => at + storm.after.micros(),
                 ChurnKind::Flapping(_) | ChurnKind::Storm(_) => NEVER,
             };
+        }
+    }
+
+    fn cue(&mut self, cue: Cue, at: Micros, _assignment: &Assignment) {
+        if cue == Cue::Storm && matches!(self.reason, ChurnKind::Storm(_)) {
+            self.due.fill(at);
         }
     }
 

@@ -1,6 +1,6 @@
 //! State and scheduling of a worker's clients.
 
-use std::os::fd::OwnedFd;
+use std::{collections::VecDeque, rc::Rc};
 
 use anyhow::Result;
 use rustix::event::epoll::{self, EventFlags};
@@ -16,8 +16,10 @@ use super::{
     names::Names,
     packet,
     pending::Pending,
+    socket::Socket,
     stats::Stats,
     streams::Streams,
+    tunnel::Tunnel,
     wheel::{TICK, Wheel},
 };
 use crate::{
@@ -31,9 +33,6 @@ use crate::{
 const IN_FLIGHT_MAX: usize = 16;
 /// The limit for the checker, which publishes to the whole fleet.
 const CHECKER_IN_FLIGHT_MAX: usize = 100;
-/// Maximum backlog that a lagging worker processes before it reads responses. Without a limit, each
-/// iteration would send more than it reads.
-const CATCH_UP_MAX: Micros = SECOND / 2;
 const SLOW_READ_INTERVAL: Micros = SECOND;
 
 pub(super) struct Clients {
@@ -41,7 +40,11 @@ pub(super) struct Clients {
     pub(super) names: Names,
     pub(super) epoll: Epoll,
     pub(super) table: Vec<Client>,
-    wheel: Wheel,
+    pub(super) wheel: Wheel,
+    /// Clients whose due work waits behind the pings of all others.
+    pub(super) backlog: VecDeque<u32>,
+    /// Indexed by server. Empty unless the devices use in-memory streams.
+    pub(super) tunnels: Vec<Option<Rc<Tunnel>>>,
     pub(super) streams: Streams,
     pub(super) pending: Pending,
     pub(super) stats: Stats,
@@ -57,11 +60,11 @@ pub(super) struct Clients {
     /// Shared scratch buffers: outgoing packets, incoming bytes and due clients.
     pub(super) out: Vec<u8>,
     pub(super) inbound: Vec<u8>,
-    looked_at: Vec<u32>,
+    pub(super) looked_at: Vec<u32>,
 }
 
 pub(super) struct Client {
-    pub(super) socket: Option<OwnedFd>,
+    pub(super) socket: Option<Socket>,
     pub(super) phase: Phase,
     pub(super) next_id: u16,
     /// Index of the connected server.
@@ -83,6 +86,7 @@ pub(super) struct Client {
     /// Registered epoll events.
     pub(super) interest: EventFlags,
     pub(super) was_ready: bool,
+    pub(super) is_in_backlog: bool,
     /// Scheduled time of the unanswered PINGREQ.
     pub(super) pinged: Option<Micros>,
 }
@@ -140,6 +144,7 @@ impl Clients {
                 read_due: NEVER,
                 interest: EventFlags::empty(),
                 was_ready: false,
+                is_in_backlog: false,
                 pinged: None,
             }
         });
@@ -152,6 +157,8 @@ impl Clients {
             epoll,
             table,
             wheel,
+            backlog: VecDeque::new(),
+            tunnels: vec![None; assignment.server.in_memory.len()],
             streams: Streams::new(count, secure, delayed),
             pending: Pending::new(count),
             stats: Stats::new(),
@@ -177,22 +184,6 @@ impl Clients {
     /// Returns the next time at which [`Self::run_timers`] has work.
     pub(super) fn next_deadline(&self) -> Micros {
         self.wheel.next()
-    }
-
-    /// Processes due timers. Returns `true` if a backlog remains.
-    pub(super) fn run_timers(&mut self, now: Micros) -> bool {
-        let until = now.min(self.wheel.done() + CATCH_UP_MAX);
-        let mut clients = std::mem::take(&mut self.looked_at);
-        self.wheel.advance(until, &mut clients);
-        for client in clients.drain(..) {
-            self.advance(client);
-        }
-        self.looked_at = clients;
-        while let Some(client) = self.pace.next() {
-            self.client_mut(client).at = now;
-            self.advance(client);
-        }
-        until < now
     }
 
     /// Handles an epoll event.
@@ -236,6 +227,9 @@ impl Clients {
             activity.cue(cue, at, &self.assignment);
         }
         for client in 0..self.table.len() as u32 {
+            if cue == Cue::EndSilence {
+                self.end_silence(client, at);
+            }
             self.schedule(client);
         }
     }
@@ -302,7 +296,7 @@ impl Clients {
     }
 
     /// Advances a client: connects it, runs its due actions, or times out its connection attempt.
-    fn advance(&mut self, client: u32) {
+    pub(super) fn advance(&mut self, client: u32) {
         let now = now();
         if let Err(error) = self.send_delayed(client, now) {
             self.on_connection_error(client, &error);
@@ -333,7 +327,7 @@ impl Clients {
         self.schedule(client);
     }
 
-    fn send_delayed(&mut self, client: u32, now: Micros) -> Result<()> {
+    pub(super) fn send_delayed(&mut self, client: u32, now: Micros) -> Result<()> {
         let this = &self.table[client as usize];
         if let Some(socket) = &this.socket
             && self.streams.delayed.due(client) <= now
@@ -349,16 +343,19 @@ impl Clients {
     }
 
     /// Schedules a client's next wake-up in the timing wheel.
-    fn schedule(&mut self, client: u32) {
+    pub(super) fn schedule(&mut self, client: u32) {
         let &mut Client {
             phase,
             at,
             ping_due,
             read_due,
+            is_in_backlog,
             ..
         } = self.client_mut(client);
         let regular = ping_due.min(read_due);
         let due = match phase {
+            Phase::Ready if is_in_backlog => ping_due,
+            _ if is_in_backlog => NEVER,
             Phase::Ready if self.may_send(client) => self.due(client).min(regular),
             Phase::Ready => regular,
             Phase::Silent => NEVER,
@@ -372,7 +369,7 @@ impl Clients {
     }
 
     /// Returns the time of a client's next activity.
-    fn due(&self, client: u32) -> Micros {
+    pub(super) fn due(&self, client: u32) -> Micros {
         let dues = self.activities.iter().map(|activity| activity.due(client));
         dues.min().unwrap_or(NEVER)
     }
@@ -433,7 +430,7 @@ impl Clients {
         let mut interest = EventFlags::empty();
         interest.set(EventFlags::IN, this.read_due == NEVER);
         interest.set(EventFlags::OUT, self.streams.is_blocked(client));
-        if let Some(socket) = &this.socket
+        if let Some(Socket::Tcp(socket)) = &this.socket
             && interest != this.interest
         {
             let data = epoll::EventData::new_u64(client.into());

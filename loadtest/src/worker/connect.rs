@@ -12,7 +12,9 @@ use super::{
     clients::{Clients, Phase},
     clock::{Micros, NEVER, now},
     packet::{self, Connect},
-    session, socket,
+    session,
+    socket::{self, Socket},
+    timeouts::SYN_TIMEOUT,
     wheel::TICK,
 };
 use crate::{
@@ -43,15 +45,24 @@ impl Clients {
         };
         let source = socket::source(run, worker, client, this.attempts);
         this.attempts = this.attempts.wrapping_add(1);
-        let socket = socket::dial(address, source, is_slow)?;
-        let data = epoll::EventData::new_u64(client.into());
-        epoll::add(&self.epoll, &socket, data, EventFlags::OUT)?;
+        let mut timeout = self.assignment.shape.connection.timeout.micros();
+        let socket = if self.is_in_memory(client) {
+            timeout = timeout.min(SYN_TIMEOUT);
+            self.dial_in_memory(client)?
+        } else {
+            let socket = socket::dial(address, source, is_slow)?;
+            let data = epoll::EventData::new_u64(client.into());
+            epoll::add(&self.epoll, &socket, data, EventFlags::OUT)?;
+            Socket::Tcp(socket)
+        };
+
+        let this = &mut self.table[client as usize];
         this.interest = EventFlags::OUT;
         this.socket = Some(socket);
         this.phase = Phase::Dialing;
         this.dialed = now;
         this.waiting_since = self.lag.active_time(now);
-        this.at = now + self.assignment.shape.connection.timeout.micros();
+        this.at = now + timeout;
         if !this.was_ready {
             self.pace.began();
         }
@@ -63,8 +74,13 @@ impl Clients {
         let Some(socket) = &self.table[client as usize].socket else {
             return Ok(());
         };
-        socket_error(socket)??;
-        self.streams.open(client)?;
+        if let Socket::Tcp(socket) = socket {
+            socket_error(socket)??;
+        }
+        // The checker of in-memory devices uses no TLS.
+        if self.tunnels.is_empty() || self.is_in_memory(client) {
+            self.streams.open(client)?;
+        }
         if self.is_http(client) {
             self.streams.write(client, socket, &[])?;
             self.client_mut(client).phase = Phase::Handshaking;
@@ -175,7 +191,7 @@ impl Clients {
             },
             Leave::Silent => {
                 // Stop polling, so that incoming data and the server's close go unnoticed.
-                if let Some(socket) = &self.table[client as usize].socket {
+                if let Some(Socket::Tcp(socket)) = &self.table[client as usize].socket {
                     epoll::delete(&self.epoll, socket)?;
                 }
                 self.client_mut(client).phase = Phase::Silent;
@@ -185,6 +201,15 @@ impl Clients {
             },
         }
         Ok(())
+    }
+
+    pub(super) fn end_silence(&mut self, client: u32, at: Micros) {
+        if self.client_mut(client).phase == Phase::Silent {
+            self.disconnect(client);
+            let this = self.client_mut(client);
+            this.since = at;
+            this.at = at;
+        }
     }
 
     /// Closes the socket. Returns whether the client was ready.

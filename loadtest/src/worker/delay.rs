@@ -42,7 +42,11 @@ impl DelayQueue {
         if self.due(client) > now {
             return None;
         }
-        let (_, bytes) = self.chunks.get_mut(&client)?.pop_front()?;
+        let chunks = self.chunks.get_mut(&client)?;
+        let (_, bytes) = chunks.pop_front()?;
+        if chunks.is_empty() {
+            self.clear(client);
+        }
         Some(bytes)
     }
 

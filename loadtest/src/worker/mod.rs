@@ -1,5 +1,5 @@
 //! A worker process simulates up to 20,000 devices on one thread, with less than a kilobyte of
-//! memory each.
+//! memory each. With in-memory streams, one worker simulates the whole fleet.
 //!
 //! One event loop waits on epoll and the timing wheel. Client state is stored in flat tables, and
 //! buffers are shared. The worker reads [`WorkerCommand`] lines and writes
@@ -43,6 +43,8 @@ mod streams;
 mod telemetry;
 mod tickets;
 mod timeouts;
+mod timers;
+mod tunnel;
 mod wheel;
 
 use std::{
@@ -65,6 +67,8 @@ use self::{
     clients::Clients,
     clock::SECOND,
     lag::{ActiveTime, SLEEP_MAX},
+    tunnel::FIRST_TUNNEL,
+    wheel::TICK,
 };
 pub(crate) use self::{
     clock::{Micros, now},
@@ -110,6 +114,7 @@ pub(crate) fn run() -> Result<()> {
         clients,
         orders,
         events: Vec::with_capacity(EVENTS),
+        has_more_input: false,
         sample_due: now() + SECOND,
         drained_by: None,
         drain_start: ActiveTime::default(),
@@ -123,6 +128,8 @@ struct Worker {
     clients: Clients,
     orders: CommandReader,
     events: Vec<epoll::Event>,
+    /// The last poll left events or frames for the next.
+    has_more_input: bool,
     sample_due: Micros,
     /// Latest end of the drain, set by the finish command.
     drained_by: Option<Micros>,
@@ -163,7 +170,7 @@ impl Worker {
                 return self.send_sample(true);
             }
             self.wait(is_behind)?;
-            if !is_behind && self.events.len() < EVENTS {
+            if !is_behind && !self.has_more_input {
                 self.clients.lag.catch_up(clock::now());
             }
             self.handle_commands()?;
@@ -171,6 +178,7 @@ impl Worker {
     }
 
     fn wait(&mut self, is_behind: bool) -> Result<()> {
+        let is_flushed = self.clients.flush_tunnels();
         if is_behind {
             return self.poll(Duration::ZERO);
         }
@@ -182,6 +190,9 @@ impl Worker {
             return self.poll(Duration::ZERO);
         }
         let mut until = self.clients.next_deadline().min(self.sample_due);
+        if !is_flushed {
+            until = until.min(now() + TICK);
+        }
         if self.drained_by.is_some() {
             until = until.min(now() + DRAIN_POLL_INTERVAL);
         }
@@ -201,9 +212,14 @@ impl Worker {
             Ok(_) | Err(Errno::INTR) => {},
             Err(e) => return Err(e.into()),
         }
+        self.has_more_input = self.events.len() >= EVENTS;
         for event in &self.events {
             match event.data.u64() {
                 INPUT => self.orders.read()?,
+                token @ FIRST_TUNNEL..INPUT => {
+                    self.has_more_input |=
+                        self.clients.read_tunnel((token - FIRST_TUNNEL) as usize);
+                },
                 client => self.clients.on_socket_event(client as u32, event.flags),
             }
         }

@@ -7,9 +7,13 @@ use super::{
     packet::Message,
     pending::PendingAck,
     stats::Stats,
-    wheel::first_due,
+    wheel::{TICK, first_due},
 };
-use crate::{assignment::Assignment, measure::Count, payloads};
+use crate::{
+    assignment::{Assignment, Cue},
+    measure::Count,
+    payloads,
+};
 
 /// A heartbeat body of typical size.
 const HEARTBEAT_BODY: &str = r#"{"status":"operational","metrics":{"cpu_percent":45.2,"memory_percent":62.1,"temperature_c":52.0}}"#;
@@ -53,6 +57,8 @@ impl Reports {
 
 impl Activity for Reports {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
+        let reports = assignment.shape.reports.as_ref();
+        let at = at + reports.map_or(0, |reports| reports.after.micros());
         for (device, due) in self.due.iter_mut().enumerate() {
             if assignment.is_steady(device as u32) {
                 *due = first_due(at, self.every);
@@ -60,8 +66,15 @@ impl Activity for Reports {
         }
     }
 
+    fn cue(&mut self, cue: Cue, at: Micros, _assignment: &Assignment) {
+        if let Cue::Reports(count) = cue {
+            self.due.fill_with(|| first_due(at, self.every));
+            self.finish(at.next_multiple_of(TICK) + self.every * Micros::from(count));
+        }
+    }
+
     fn finish(&mut self, at: Micros) {
-        self.finish = at;
+        self.finish = self.finish.min(at);
     }
 
     fn needs_checker(&self) -> bool {

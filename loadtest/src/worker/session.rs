@@ -23,7 +23,8 @@ pub(super) fn filters(session: &Session, names: &Names, client: u32) -> Vec<Stri
     let shadow = SHADOW_FILTERS
         .into_iter()
         .filter(|_| session.shadow_filters);
-    let templates = shadow.chain(session.filter.as_deref());
+    let custom = session.filter.iter().chain(&session.filters);
+    let templates = shadow.chain(custom.map(String::as_str));
     templates
         .filter_map(|template| device_topic(template, names, client))
         .collect()

@@ -27,7 +27,7 @@ pub(super) struct Silence {
     settings: shape::Silence,
     run: u32,
     stream: u32,
-    /// Silence after which the server should disconnect a client.
+    /// Silence after which the server should disconnect a client, plus the delay of its last packet.
     patience: Micros,
     devices: Vec<Device>,
     finish: Micros,
@@ -62,6 +62,7 @@ impl Silence {
             0
         } else {
             assignment.shape.keep_alive.micros() / 2 * 3
+                + assignment.shape.connection.delay.micros()
         };
         Self {
             settings,
@@ -110,7 +111,7 @@ impl Activity for Silence {
 
     fn will(&self, client: u32) -> Option<Will> {
         let device = self.devices.get(client as usize)?;
-        if *device == Device::Steady {
+        if matches!(device, Device::Steady | Device::Offline) {
             return None;
         }
         let stamp = Stamp {

@@ -13,12 +13,19 @@ use rustix::{
     },
 };
 
+use super::tunnel::MemoryStream;
+
 /// Connections to budget for one source address, including closed ones in `TIME_WAIT`.
 pub(crate) const CLIENTS_PER_ADDRESS: u32 = 4096;
 /// Receive buffer size of a slow reader.
 const SLOW_BUFFER: usize = 2048;
 /// Source addresses of one worker.
 const ADDRESSES: u32 = 250;
+
+pub(super) enum Socket {
+    Tcp(OwnedFd),
+    Memory(MemoryStream),
+}
 
 /// Returns a client's source address in 127.0.0.0/8. For remote servers, the system chooses the
 /// address instead.

@@ -5,7 +5,6 @@
 use std::{
     collections::HashMap,
     io::{Read as _, Write as _},
-    os::fd::OwnedFd,
     sync::Arc,
 };
 
@@ -16,8 +15,9 @@ use rustix::{
     net::{SendFlags, send},
 };
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, pki_types::ServerName};
+use umbel_testbed::tunnel::Frame;
 
-use super::{clock::Micros, delay::DelayQueue};
+use super::{clock::Micros, delay::DelayQueue, socket::Socket};
 
 /// Maximum bytes per read.
 pub(super) const READ_MAX: usize = 64 << 10;
@@ -97,7 +97,7 @@ impl Streams {
     }
 
     /// Sends what can be sent, and keeps the rest. With TLS the bytes may wait for the handshake.
-    pub(super) fn write(&mut self, client: u32, socket: &OwnedFd, bytes: &[u8]) -> Result<()> {
+    pub(super) fn write(&mut self, client: u32, socket: &Socket, bytes: &[u8]) -> Result<()> {
         let Some(Some(session)) = self.sessions.get_mut(client as usize) else {
             let bytes = self.delayed.pass(client, bytes);
             return push(&mut self.unsent, client, socket, bytes);
@@ -112,7 +112,7 @@ impl Streams {
     }
 
     /// Sends the delayed output that is due at `now`.
-    pub(super) fn release(&mut self, client: u32, socket: &OwnedFd, now: Micros) -> Result<()> {
+    pub(super) fn release(&mut self, client: u32, socket: &Socket, now: Micros) -> Result<()> {
         while let Some(bytes) = self.delayed.pop(client, now) {
             push(&mut self.unsent, client, socket, &bytes)?;
         }
@@ -123,7 +123,7 @@ impl Streams {
     pub(super) fn read(
         &mut self,
         client: u32,
-        socket: &OwnedFd,
+        socket: &Socket,
         into: &mut Vec<u8>,
         max: usize,
     ) -> Result<()> {
@@ -156,7 +156,14 @@ impl Streams {
     }
 }
 
-fn receive(socket: &OwnedFd, into: &mut Vec<u8>, max: usize) -> Result<()> {
+fn receive(socket: &Socket, into: &mut Vec<u8>, max: usize) -> Result<()> {
+    let socket = match socket {
+        Socket::Tcp(socket) => socket,
+        Socket::Memory(stream) => {
+            stream.receive(into);
+            return Ok(());
+        },
+    };
     let begin = into.len();
     let read = if max < READ_MAX {
         into.resize(begin + max, 0);
@@ -178,9 +185,16 @@ fn receive(socket: &OwnedFd, into: &mut Vec<u8>, max: usize) -> Result<()> {
 fn push(
     unsent: &mut HashMap<u32, Vec<u8>>,
     client: u32,
-    socket: &OwnedFd,
+    socket: &Socket,
     bytes: &[u8],
 ) -> Result<()> {
+    let socket = match socket {
+        Socket::Tcp(socket) => socket,
+        Socket::Memory(stream) => {
+            stream.send(Frame::Data(bytes));
+            return Ok(());
+        },
+    };
     let mut waiting = unsent.remove(&client);
     let all = match &mut waiting {
         None => bytes,

@@ -4,20 +4,30 @@
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::event::epoll::EventFlags;
+use umbel_testbed::tunnel::Frame;
 
 use super::{
     clients::{Clients, Phase},
-    clock::{Micros, NEVER},
+    clock::{Micros, NEVER, SECOND},
     packet,
+    socket::Socket,
 };
-use crate::measure::Latency;
+use crate::{measure::Latency, shape::Span};
+
+/// Time until an in-memory device repeats its request for a stream. It doubles, as in TCP.
+pub(super) const SYN_TIMEOUT: Micros = SECOND;
 
 impl Clients {
     /// Fails an attempt that has reached its deadline, or extends it by the worker's lag.
     pub(super) fn expire_attempt(&mut self, client: u32, now: Micros) -> Result<()> {
         let timeout = self.assignment.shape.connection.timeout;
         if let Some(deadline) = self.deadline(client, timeout.micros(), now) {
-            self.client_mut(client).at = deadline;
+            let this = self.client_mut(client);
+            this.at = deadline;
+            if let (Phase::Dialing, Some(Socket::Memory(stream))) = (this.phase, &this.socket) {
+                stream.send(Frame::Open);
+                this.at = deadline.min(now + (now - this.dialed) + SYN_TIMEOUT);
+            }
             return Ok(());
         }
         if self.client_mut(client).phase != Phase::Dialing {
@@ -39,9 +49,15 @@ impl Clients {
             self.serve(client, EventFlags::IN)?;
             if self.client_mut(client).pinged.is_some() {
                 let delay = self.assignment.shape.connection.delay.micros();
-                let deadline = self.deadline(client, every.saturating_add(delay), now);
-                self.client_mut(client).ping_due =
-                    deadline.context("no PINGRESP within a heartbeat")?;
+                let timeout = self
+                    .assignment
+                    .shape
+                    .heartbeat
+                    .timeout
+                    .map_or(every, Span::micros);
+                let deadline = self.deadline(client, timeout.saturating_add(delay), now);
+                let deadline = deadline.context("no PINGRESP within a heartbeat")?;
+                self.client_mut(client).ping_due = deadline.min(now.saturating_add(every));
                 return Ok(());
             }
         }

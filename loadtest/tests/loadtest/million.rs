@@ -10,7 +10,8 @@ use serde_json::Value;
 
 /// Findings that depend on the machine's load: timings, and connects that are rejected for overload
 /// but still take over their device's next connection.
-const LOAD_DEPENDENT_FINDINGS: [&str; 3] = [
+const LOAD_DEPENDENT_FINDINGS: [&str; 4] = [
+    "slowest heartbeat",
     "how late, by their keep-alive",
     "shards of a killed owner have another",
     "connections of other gateways lost",
@@ -65,6 +66,7 @@ fn ten_thousand_devices_outlive_a_gateway_and_an_owner_and_only_the_silent_are_o
         counts["connections_lost"].as_u64() > Some(4000),
         "{report:#}"
     );
+    assert_eq!(report["causes"]["closed"]["keep_alive_timeout"], 100);
     let page = std::fs::read_to_string(page).unwrap();
     assert!(page.contains("gateway killed"), "{page}");
 }

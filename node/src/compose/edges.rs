@@ -43,7 +43,7 @@ const SHARED_BACKLOG: usize = 64;
 
 /// Every open listener.
 pub(super) struct NodeListeners {
-    mqtt: Listeners<BrokerAdmission>,
+    pub(super) mqtt: Listeners<BrokerAdmission>,
     http: Vec<Server>,
     endpoints: Endpoints,
     tls: TlsListeners,

@@ -36,6 +36,7 @@ use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::{ports::Clock, tasks::TaskHandle};
 use umbel_cluster::link::Transport;
 use umbel_core::ids::NodeId;
+use umbel_mqtt::{admission::BrokerAdmission, listener::Listeners};
 use umbel_services::{
     Dependencies, Services, alerts,
     cameras::telegram,
@@ -101,6 +102,7 @@ impl Node {
     /// Starts the node. All ports are listening when this returns.
     pub async fn start(config: &Config, metrics: PrometheusHandle) -> Result<Self, StartError> {
         describe_metrics();
+        crate::threads::set_batching_delay(config.node.batching_delay);
         let (began, system) = (Instant::now(), Arc::new(SystemClock::start()));
         let clock = Arc::clone(&system) as Arc<dyn Clock>;
         let (access, checks) = trust::build_access_control(config, &clock);
@@ -169,6 +171,10 @@ impl Node {
     /// Returns the bound addresses.
     pub fn endpoints(&self) -> &Endpoints {
         self.edges.endpoints()
+    }
+
+    pub fn mqtt_listeners(&mut self) -> &mut Listeners<BrokerAdmission> {
+        &mut self.edges.mqtt
     }
 
     /// Waits until the cluster has removed this node, and returns the source of that information.

@@ -15,6 +15,7 @@ mod network;
 mod ports;
 mod process;
 mod slow_disk;
+pub mod tunnel;
 mod usage;
 mod wait;
 
@@ -27,5 +28,5 @@ pub use network::{Namespace, Network};
 pub use ports::free_addresses;
 pub use process::{Endpoints, Process, log, raise_file_limit, tail};
 pub use slow_disk::SlowDisk;
-pub use usage::{Usage, cpu_and_parent, proportional_bytes, usage};
+pub use usage::{Usage, cpu_and_parent, peak_bytes, proportional_bytes, thread_cpu, usage};
 pub use wait::until;

@@ -26,7 +26,26 @@ pub fn usage(pid: u32) -> Result<Usage> {
 
 /// Returns the CPU time and parent PID of any process, including kernel threads.
 pub fn cpu_and_parent(pid: u32) -> Result<(Duration, u32)> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat"))?)
+}
+
+/// Returns the CPU time of a process's running threads with this name.
+pub fn thread_cpu(pid: u32, name: &str) -> Result<Duration> {
+    let name = format!("({name})");
+    fs::read_dir(format!("/proc/{pid}/task"))?
+        .filter_map(|thread| fs::read_to_string(thread.ok()?.path().join("stat")).ok())
+        .filter(|stat| stat.contains(&name))
+        .map(|stat| Ok(parse_stat(&stat)?.0))
+        .sum()
+}
+
+/// Returns the peak of a process's resident set.
+pub fn peak_bytes(pid: u32) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    bytes(&status, "VmHWM:").context("VmHWM in /proc/PID/status")
+}
+
+fn parse_stat(stat: &str) -> Result<(Duration, u32)> {
     // The command name may hold spaces; the fields count from behind its closing bracket.
     let fields = stat
         .rsplit_once(')')

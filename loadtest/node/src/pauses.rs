@@ -1,0 +1,56 @@
+//! Measures the longest pause of the node's main runtime, as the delay of a periodic timer.
+
+use std::{
+    io::{self, Write as _},
+    os::unix::net::UnixListener,
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use umbel_testbed::tunnel::pause_address;
+
+const INTERVAL: Duration = Duration::from_millis(10);
+
+struct Probe {
+    due: Instant,
+    longest: Duration,
+}
+
+impl Probe {
+    fn record_tick(&mut self) {
+        self.longest = self.longest.max(self.due.elapsed());
+        self.due = Instant::now() + INTERVAL;
+    }
+
+    /// Includes a pause that has not ended yet.
+    fn take_micros(&mut self) -> u64 {
+        let longest = std::mem::take(&mut self.longest).max(self.due.elapsed());
+        u64::try_from(longest.as_micros()).unwrap_or(u64::MAX)
+    }
+}
+
+pub(crate) fn start() -> io::Result<()> {
+    let probe = Arc::new(Mutex::new(Probe {
+        due: Instant::now(),
+        longest: Duration::ZERO,
+    }));
+    let ticking = Arc::clone(&probe);
+    tokio::spawn(async move {
+        loop {
+            ticking.lock().record_tick();
+            sleep(INTERVAL).await;
+        }
+    });
+
+    let listener = UnixListener::bind_addr(&pause_address(std::process::id())?)?;
+    crate::start_thread(move || {
+        loop {
+            let (mut socket, _) = listener.accept()?;
+            let micros = probe.lock().take_micros();
+            // The caller may have timed out.
+            drop(socket.write_all(&micros.to_le_bytes()));
+        }
+    })
+}

@@ -1,0 +1,179 @@
+//! The result of a phase. Only counts pass or fail, because times and costs depend on the machine.
+
+use std::time::Duration;
+
+use super::{
+    LargeNodeArgs,
+    args::{ONE_IN, PhaseKind},
+    meter::Cost,
+    scenario::KILLED_NODE,
+};
+use crate::{
+    measure::{Count, Latency},
+    million::findings::times,
+    run::{Causes, Finding, Phase},
+};
+
+pub(super) struct PhaseResult<'a> {
+    pub(super) args: &'a LargeNodeArgs,
+    pub(super) kind: PhaseKind,
+    pub(super) phase: Phase,
+    pub(super) cost: Cost,
+    pub(super) causes: Causes,
+    /// Reports in history.
+    pub(super) stored: Option<f64>,
+}
+
+impl PhaseResult<'_> {
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let mut rows = [self.connections(), self.specific(), self.costs()].concat();
+        let causes = self.causes.rows().into_iter();
+        rows.extend(causes.map(|(title, causes)| Finding::informational(title, causes)));
+        for row in &mut rows {
+            row.what = format!("{}: {}", self.phase.name, row.what);
+        }
+        rows
+    }
+
+    fn connections(&self) -> Vec<Finding> {
+        let devices = u64::from(self.args.devices);
+        let lost = match self.kind {
+            PhaseKind::Kill => {
+                let survivors = self.phase.lost_from.range(..KILLED_NODE);
+                check(
+                    "connections lost on survivors",
+                    survivors.map(|(_, lost)| lost).sum(),
+                    0,
+                )
+            },
+            PhaseKind::Policy => self.count("connections lost", Count::ConnectionsLost, 1),
+            PhaseKind::Restart => self.count("connections lost", Count::ConnectionsLost, devices),
+            _ => self.count("connections lost", Count::ConnectionsLost, 0),
+        };
+        vec![
+            Finding::informational("duration", format!("{:.1} s", self.cost.seconds)),
+            self.count("devices connected", Count::Connected, devices),
+            lost,
+        ]
+    }
+
+    fn specific(&self) -> Vec<Finding> {
+        let args = self.args;
+        let sample = u64::from(args.devices / ONE_IN);
+        match self.kind {
+            PhaseKind::Connect => self.connects(Latency::Connect),
+            PhaseKind::Drop | PhaseKind::Restart => self.connects(Latency::Reconnect),
+            PhaseKind::Hold | PhaseKind::Policy => Vec::new(),
+            PhaseKind::Reports => {
+                let total = u64::from(args.devices) * u64::from(args.reports);
+                let stored = self
+                    .stored
+                    .map_or_else(|| "unknown".to_owned(), |stored| stored.to_string());
+                vec![
+                    self.count("acknowledged", Count::Acknowledged, total),
+                    Finding::with_target(
+                        "in history",
+                        total.to_string(),
+                        stored,
+                        self.stored >= Some(total as f64),
+                    ),
+                    self.latency(
+                        &format!("PUBACK, with {} delay", args.delay),
+                        Latency::Acknowledge,
+                    ),
+                ]
+            },
+            PhaseKind::Silence => vec![
+                self.count("wills published", Count::DeclaredOffline, sample),
+                self.latency("late by", Latency::Offline),
+            ],
+            PhaseKind::Broadcast => vec![
+                self.count(
+                    "sessions that got 16 KiB",
+                    Count::Received,
+                    args.recipients().into(),
+                ),
+                self.latency("delivery", Latency::Broadcast),
+            ],
+            PhaseKind::Desired => vec![
+                self.count("changes reported", Count::Followed, sample),
+                self.latency("reported after", Latency::Follow),
+            ],
+            PhaseKind::Kill => {
+                let filters = u64::from(args.devices) * u64::from(args.filters);
+                let routing = if args.no_device_topics {
+                    "on every node"
+                } else {
+                    "as device topics"
+                };
+                let mut rows = self.connects(Latency::Reconnect);
+                rows.push(Finding::informational(
+                    "custom filters",
+                    format!("{filters}, {routing}"),
+                ));
+                rows
+            },
+        }
+    }
+
+    fn connects(&self, latency: Latency) -> Vec<Finding> {
+        let succeeded = self.phase.count(Count::Connects);
+        let failed = self.phase.count(Count::ConnectsFailed);
+        vec![
+            Finding::informational(
+                "connects",
+                format!("{succeeded} succeeded, {failed} failed"),
+            ),
+            self.latency("connected after", latency),
+        ]
+    }
+
+    fn costs(&self) -> Vec<Finding> {
+        let cost = &self.cost;
+        let cores = |cpu: Duration| cpu.as_secs_f64() / cost.seconds;
+        let cpu = format!(
+            "nodes {:.2} ({:.1} s), tunnel {:.2}, generator {:.2}",
+            cores(cost.node_cpu),
+            cost.node_cpu.as_secs_f64(),
+            cores(cost.tunnel_cpu),
+            cores(cost.generator_cpu),
+        );
+        let memory = format!(
+            "{} MiB at the end, peak {} MiB ({} MiB above the start)",
+            cost.end_bytes >> 20,
+            cost.peak_bytes >> 20,
+            cost.peak_bytes.saturating_sub(cost.start_bytes) >> 20,
+        );
+        let pause = cost.longest_pause.map_or_else(
+            || "unknown".to_owned(),
+            |pause| format!("{} ms", pause.as_millis()),
+        );
+        vec![
+            Finding::informational("CPU cores", cpu),
+            Finding::informational("memory of nodes", memory),
+            Finding::informational("longest pause", pause),
+            self.latency(
+                &format!("ping, with {} delay", self.args.delay),
+                Latency::Ping,
+            ),
+        ]
+    }
+
+    fn count(&self, what: &str, count: Count, expected: u64) -> Finding {
+        check(what, self.phase.count(count), expected)
+    }
+
+    fn latency(&self, what: &str, latency: Latency) -> Finding {
+        let percentiles = self.phase.latencies.get(&latency);
+        Finding::informational(what, percentiles.map_or_else(|| "none".to_owned(), times))
+    }
+}
+
+fn check(what: &str, actual: u64, expected: u64) -> Finding {
+    Finding::with_target(
+        what,
+        expected.to_string(),
+        actual.to_string(),
+        actual == expected,
+    )
+}
