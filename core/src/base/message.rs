@@ -71,6 +71,8 @@ pub struct Cause {
     pub rules: Vec<Name>,
     /// The chain includes an error action.
     pub has_failed: bool,
+    /// One bit for each of the topic prefixes in `streams::provenance` below which the origin may publish anything.
+    pub open_prefixes: u8,
 }
 
 impl Message {

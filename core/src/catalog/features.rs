@@ -109,6 +109,9 @@ mod tests {
         for (spec, is_new) in [
             (r#"{"any_device":true}"#, true),
             (r#"{"sql":"SELECT a -- b"}"#, true),
+            (r#"{"sql":"SELECT a IN (true)"}"#, true),
+            (r#"{"sql":"SELECT a IN (topic(2))"}"#, true),
+            (r#"{"sql":"SELECT a-- 1"}"#, false),
             (r#"{"sql":"SELECT a IN (1, 2)"}"#, true),
             (r#"{"sql":"SELECT any_device IN (b) FROM 'a--b'"}"#, false),
         ] {

@@ -305,6 +305,16 @@ impl Compiled {
             && (!retain || self.allows(Action::RetainPublish, topic))
     }
 
+    /// Whether the policy evidently allows publishing to every topic with this prefix.
+    pub(crate) fn may_publish_below(&self, prefix: &str) -> bool {
+        // No topic contains NUL, so these match only wildcards: one for any length, and for any number of levels.
+        let rules = self.rules.actions.get(Action::Publish.index());
+        let allows = |rest: &str| self.allows(Action::Publish, &[prefix, rest].concat());
+        rules.is_some_and(|rules| rules.deny.is_empty())
+            && allows("\0")
+            && allows(&"\0/".repeat(64))
+    }
+
     /// Authorizes a subscription. For a shared one, checks the filter without the group prefix.
     pub fn may_subscribe(&self, filter: &Filter) -> bool {
         self.allows(Action::Subscribe, filter.pattern())

@@ -7,6 +7,7 @@ use super::{
     resource::can_match,
     variables::{CLIENT_ID, COMMON_NAME, THING_NAME},
 };
+use crate::{ids::Name, resource::Catalog};
 
 /// Topic prefixes that are followed by a device ID.
 pub(crate) const DEVICE_ROOTS: [&str; 4] = [
@@ -61,9 +62,37 @@ impl Policy {
         found
     }
 
+    /// Lists the topic patterns in which the policy lets a device receive under its own name. `{device}` stands for that name.
+    pub(crate) fn downlink_topics(&self) -> Vec<String> {
+        let variable = format!("${{{THING_NAME}}}");
+        let receiving = self
+            .statements()
+            .iter()
+            .filter(|one| one.allow && one.actions.contains(&Action::Receive));
+        receiving
+            .flat_map(|statement| &statement.resources)
+            .filter_map(|resource| resource.strip_prefix(Kind::Topic.prefix()))
+            .filter(|topic| topic.contains(&variable))
+            .map(|topic| topic.replace(&variable, "{device}"))
+            .collect()
+    }
+
     /// Whether the policy has a `Deny` statement. Removing such a policy widens the others.
     pub(crate) fn denies(&self) -> bool {
         self.statements().iter().any(|statement| !statement.allow)
+    }
+}
+
+impl Catalog {
+    /// Whether a policy has `Deny` statements and no others. Removing it is meant to widen access.
+    pub fn is_deny_only(&self, policy: &Name) -> bool {
+        let kind = crate::resource::Kind::Policy;
+        let parsed = self
+            .get(kind, policy)
+            .and_then(|stored| Policy::parse(&kind.redact(&stored.spec)).ok());
+        parsed.is_some_and(|parsed| {
+            parsed.denies() && parsed.statements().iter().all(|statement| !statement.allow)
+        })
     }
 }
 

@@ -247,6 +247,10 @@ impl Pattern {
 }
 
 impl Patterns {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.bundles.is_empty()
+    }
+
     /// Adds a pattern without prefix sharing, because its variables may match any text.
     pub(super) fn push_unshared(&mut self, pattern: Pattern) {
         self.bundles.push(PrefixGroup {

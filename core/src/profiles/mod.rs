@@ -8,6 +8,7 @@
 mod admission;
 mod command;
 mod definition;
+mod downlink_topics;
 mod message;
 mod naming;
 mod parameter;
@@ -23,6 +24,7 @@ mod trial;
 pub use admission::{Role, is_secondary_client};
 pub use command::{CommandRule, Published, RESTORE_ID_PREFIX};
 pub use definition::{CONNECTED, Profile, Profiles};
+pub use downlink_topics::DownlinkTopics;
 pub use message::{CommandResponse, Interpretation};
 pub use shipped::{SHIPPED, shipped};
 pub use spelling::Spelling;

@@ -78,6 +78,16 @@ pub(crate) enum Template {
 }
 
 impl TextTemplate {
+    /// Returns the text with `{device}` for the device, and `?` for each other placeholder.
+    pub(super) fn device_pattern(&self) -> String {
+        let pieces = self.0.iter().map(|piece| match piece {
+            Piece::Literal(text) => text.as_str(),
+            Piece::Placeholder(sources, _) if matches!(sources.first(), Some(Source::Name(name)) if name == "device") => "{device}",
+            Piece::Placeholder(..) => "?",
+        });
+        pieces.collect()
+    }
+
     /// Whether each placeholder takes its value from one of these fields.
     pub(super) fn reads_only(
         &self,

@@ -33,6 +33,7 @@ use crate::{
     json::{JsonObject, members},
     message::{Message, Qos},
     policy::{DEVICE_ROOTS, client_may_publish},
+    profiles::DownlinkTopics,
     resource::{InvalidField, Kind, ResourceRef, Spec},
     streams::{LevelSet, Provenance, Publisher, device_level},
     topic::{Filter, Limits, aws::AwsTopic, check_name},
@@ -65,23 +66,39 @@ pub struct Target {
 }
 
 impl Target {
-    /// The device that the topic belongs to, if the payload chose it.
-    pub fn payload_device(&self) -> Option<&str> {
-        let levels = Some(self.provenance.payload_levels).filter(|levels| !levels.is_empty())?;
+    /// The devices that the topic belongs to, if the payload chose them.
+    pub fn payload_devices(&self, custom: &DownlinkTopics) -> Vec<String> {
+        let levels = self.provenance.payload_levels;
+        if levels.is_empty() {
+            return Vec::new();
+        }
         let controller = || {
             SensorTopic::parse(&self.topic).and_then(|_| self.topic.split('/').enumerate().nth(1))
         };
-        let (index, device) = device_level(&self.topic).or_else(controller)?;
-        levels.contains(index).then_some(device)
+        if let Some((index, device)) = device_level(&self.topic).or_else(controller) {
+            return Vec::from_iter(levels.contains(index).then(|| device.to_owned()));
+        }
+        let chosen = custom
+            .devices_of(&self.topic)
+            .filter(|(index, _)| levels.contains(*index));
+        chosen.map(|(_, device)| device.to_string()).collect()
     }
 
-    pub fn authorize(self, publisher: &Publisher<'_>) -> Result<Self, String> {
-        match self.payload_device() {
-            Some(device) if !publisher.may_address(device, &self.topic) => Err(format!(
+    pub fn authorize(
+        self,
+        publisher: &Publisher<'_>,
+        custom: &DownlinkTopics,
+    ) -> Result<Self, String> {
+        let devices = self.payload_devices(custom);
+        match devices
+            .iter()
+            .find(|device| !publisher.may_address(device, &self.topic))
+        {
+            Some(device) => Err(format!(
                 "the payload chose the device `{device}`, but its publisher may not publish to `{}`: set `any_device: true` in the rule to allow this",
                 self.topic
             )),
-            Some(_) | None => Ok(self),
+            None => Ok(self),
         }
     }
 }

@@ -53,17 +53,19 @@ struct Parser<'a> {
     last_comment_end: usize,
     regex_size: usize,
     needs_0_4: bool,
+    /// Reads an ambiguous `--` as two minus signs, as release 0.3 does.
+    prefers_minus: bool,
 }
 
 /// Parses a statement. Without `FROM`, it applies only to basic ingest.
 pub(super) fn statement(text: &str) -> Parsed<(Select, Option<Filter>)> {
-    Parser::new(text.trim_start_matches('\u{feff}')).statement()
+    Parser::new(text.trim_start_matches('\u{feff}')).statement_with_fallback()
 }
 
 /// Whether a statement has a comment or a list in parentheses, which release 0.3 misreads.
 pub(super) fn needs_0_4(text: &str) -> bool {
     let mut parser = Parser::new(text.trim_start_matches('\u{feff}'));
-    parser.statement().is_ok() && parser.needs_0_4
+    parser.statement_with_fallback().is_ok() && parser.needs_0_4
 }
 
 pub(super) fn template(text: &str) -> Parsed<Template> {
@@ -92,7 +94,18 @@ impl<'a> Parser<'a> {
             last_comment_end: text.rfind("*/").unwrap_or(0),
             regex_size: 0,
             needs_0_4: false,
+            prefers_minus: true,
         }
+    }
+
+    fn statement_with_fallback(&mut self) -> Parsed<(Select, Option<Filter>)> {
+        self.statement().or_else(|_invalid| {
+            *self = Self {
+                prefers_minus: false,
+                ..Self::new(self.text)
+            };
+            self.statement()
+        })
     }
 
     fn statement(&mut self) -> Parsed<(Select, Option<Filter>)> {
@@ -223,16 +236,25 @@ impl<'a> Parser<'a> {
         let depth = self.depth;
         self.descend()?;
         let is_query = Parser { ..*self }.eat("select");
+        let is_lookup = ["get", "get_or_default"]
+            .into_iter()
+            .any(|name| Parser { ..*self }.eat(name));
         let items = if is_query {
             vec![self.parenthesized()?]
         } else {
             self.list(")", |parser| parser.expression(0))?
         };
-        self.needs_0_4 |= matches!(
+        // As in release 0.3, a single value from the payload must be an array.
+        let is_array = matches!(
             items.as_slice(),
-            [] | [Expression::Text(_) | Expression::Number(_)] | [_, _, ..]
-        );
+            [Expression::Row
+                | Expression::Field(..)
+                | Expression::Array(_)
+                | Expression::Query(..)]
+        ) || is_lookup && items.len() == 1;
+        self.needs_0_4 |= !is_array;
         let candidates = match <[_; 1]>::try_from(items) {
+            Ok([item]) if is_array => self.fields(item)?,
             Ok([item]) => Expression::Call(functions::LIST, vec![self.fields(item)?], None),
             Err(items) => Expression::Array(items),
         };

@@ -8,7 +8,7 @@ use std::{
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{Environment, Input, Rule, Target, aws};
+use super::{DownlinkTopics, Environment, Input, Rule, Target, aws};
 use crate::{
     ids::ClientId,
     json::members,
@@ -79,7 +79,7 @@ fn expressions_follow_the_conversions_of_aws() {
         transform('enrichArray', at, rows) => [{"k":"a","v":1,"x":1},{"k":"b","v":2,"x":1}]
         parse_time("EEE d MMM yy'T'HH:mm:ss.SSS ZZ z", timestamp(), 'Europe/Berlin') => "Fri 15 Jan 27T09:00:00.123 +01:00 CET"
         time_to_epoch('15.01.2027 09:00 Europe/Berlin', 'dd.MM.yyyy HH:mm VV') => 1800000000000
-        [id IN ('f7'), id NOT IN ('a', 'b'), 3 IN (value), 3 IN ([3]), 2 IN (SELECT VALUE v FROM rows)] => [true,true,true,true,true]
+        [id IN ('f7'), id NOT IN ('a', 'b'), isUndefined(3 IN (value)), 3 IN ([3]), 2 IN (SELECT VALUE v FROM rows)] => [true,true,true,true,true]
         [{'a': 1, 'a': 2} = {'a': 2}, {'a': 1, 'a': 1} = {'a': 1, 'b': 1}, {} = at] => [true,false,false]
         regexp_replace(id, '(?<n>7)', '\$1 ${n} $n $9$') => "f$1 7 7 $"
         md5('') => "d41d8cd98f00b204e9800998ecf8427e""#;
@@ -201,6 +201,10 @@ fn comments_are_ignored() {
             r#"{"id":"f7"}"#,
         ),
         ("SELECT VALUE level --value FROM 'a'", "10"),
+        ("SELECT VALUE level -- value FROM 'a'", "10"),
+        ("SELECT VALUE level-- 1", "8"),
+        ("SELECT VALUE level-- 1 is the lowest", "7"),
+        ("SELECT VALUE level -- copied from 'b'\nFROM 'a'", "7"),
         ("SELECT 1 + 2 /* sum */ -- three\n", r#"{"1 + 2":3}"#),
         (
             "SELECT VALUE ['-- /* */', level --1, level--value]",
@@ -239,6 +243,12 @@ fn ordinary_work_on_the_largest_payload_succeeds() {
             "get((SELECT VALUE parse_time('HH', *, 'Asia/Tokyo') FROM all), 10999)",
             &times,
             r#""17""#,
+        ),
+        ("regexp_matches(log, '.{0,200}x')", &text, "false"),
+        (
+            "length(regexp_substr(log + 'ü error', '.{0,200}error'))",
+            &text,
+            "205",
         ),
         ("mode IN modes", &modes, "false"),
     ] {
@@ -367,7 +377,9 @@ fn a_device_that_the_payload_chooses_needs_the_permission_of_the_publisher() {
                 .try_fold(Provenance::default(), |provenance, template| {
                     let target = target(template, &message, &provenance).unwrap();
                     message.topic.clone_from(&target.topic);
-                    target.authorize(&publisher).map(|target| target.provenance)
+                    target
+                        .authorize(&publisher, &DownlinkTopics::default())
+                        .map(|target| target.provenance)
                 });
         assert_eq!(result.is_ok(), is_allowed, "{templates} with {to}");
     }
@@ -385,7 +397,10 @@ fn a_message_of_the_cluster_acts_for_its_own_device() {
         let mut message = message(&json!({"to": to, "thingArn": "arn:thing/lamp"}).to_string());
         message.topic = topic.to_owned();
         let target = target("umbel/devices/${to}/a", &message, &Provenance::default()).unwrap();
-        let result = target.authorize(&Publisher::of(&message, Author::Unverified));
+        let result = target.authorize(
+            &Publisher::of(&message, Author::Unverified),
+            &DownlinkTopics::default(),
+        );
         assert_eq!(result.is_ok(), is_allowed, "{topic} to {to}");
     }
 }

@@ -21,6 +21,9 @@ const EVENTS_WITH_CLIENT_TEXT: [&str; 3] = [
     "$aws/events/commandExecution/",
 ];
 
+/// The permissions that pass through a shadow. The empty prefix excludes reserved topics. The order is part of the wire format.
+const OPEN_PREFIXES: [&str; 4] = ["", "umbel/devices/", "$aws/things/", "$aws/commands/"];
+
 /// The permissions behind the payload that triggered a rule.
 #[derive(Clone, Debug, Default)]
 pub struct Publisher<'a> {
@@ -30,6 +33,7 @@ pub struct Publisher<'a> {
     pub origin: Option<ClientId>,
     policy: Option<Cow<'a, Compiled>>,
     is_trusted: bool,
+    open_prefixes: u8,
 }
 
 impl<'a> Publisher<'a> {
@@ -39,6 +43,7 @@ impl<'a> Publisher<'a> {
         origin: None,
         policy: None,
         is_trusted: true,
+        open_prefixes: 0,
     };
 
     pub fn of(message: &Message, author: Author<'a>) -> Self {
@@ -71,7 +76,40 @@ impl<'a> Publisher<'a> {
                 None => publisher.is_trusted = true,
             },
         }
+        // This response repeats only the text of its request.
+        if let Some(cause) = &message.cause
+            && message.topic.ends_with("/update/accepted")
+        {
+            publisher.open_prefixes = cause.open_prefixes;
+        }
         publisher
+    }
+
+    /// Returns [`Cause::open_prefixes`](crate::message::Cause::open_prefixes) for a result with this topic.
+    pub fn open_prefixes(&self, topic: &str) -> u8 {
+        if !topic.starts_with("$aws/things/") {
+            return 0;
+        }
+        let is_open = |prefix: &str| {
+            self.is_trusted
+                || self
+                    .policy
+                    .as_ref()
+                    .is_some_and(|policy| policy.may_publish_below(prefix))
+        };
+        let prefixes = OPEN_PREFIXES.iter().enumerate();
+        prefixes.fold(self.open_prefixes, |bits, (bit, prefix)| {
+            bits | (u8::from(is_open(prefix)) << bit)
+        })
+    }
+
+    fn is_below_open_prefix(&self, topic: &str) -> bool {
+        OPEN_PREFIXES.iter().enumerate().any(|(bit, prefix)| {
+            self.open_prefixes & (1 << bit) != 0
+                && topic
+                    .strip_prefix(prefix)
+                    .is_some_and(|rest| !rest.starts_with('$'))
+        })
     }
 
     pub fn into_owned(self) -> Publisher<'static> {
@@ -80,12 +118,14 @@ impl<'a> Publisher<'a> {
             origin: self.origin,
             policy: self.policy.map(|policy| Cow::Owned(policy.into_owned())),
             is_trusted: self.is_trusted,
+            open_prefixes: self.open_prefixes,
         }
     }
 
     /// Whether the publisher is the device, or may publish to this topic of it.
     pub(crate) fn may_address(&self, device: &str, topic: &str) -> bool {
         self.is_trusted
+            || self.is_below_open_prefix(topic)
             || self
                 .subject
                 .iter()

@@ -116,10 +116,14 @@ async fn a_cause_passes_a_remote_shadow_when_all_nodes_support_it() {
             origin: Some(client("o")),
             rules: vec![Name::parse("r").unwrap()],
             has_failed: false,
+            open_prefixes: 5,
         }),
     };
     let bytes = umbel_storage::codec::encode(1, &origin).unwrap();
-    assert_eq!(bytes[..], [1, 4, 1, 1, b'c', 7, 1, 1, b'o', 1, 1, b'r', 0]);
+    assert_eq!(
+        bytes[..],
+        [1, 4, 1, 1, b'c', 7, 1, 1, b'o', 1, 1, b'r', 0, 5]
+    );
 
     for (release, expected) in [(Release::V0_3, None), (Release::V0_4, Some(7))] {
         net.node(1).nodes.set_oldest_release(release);

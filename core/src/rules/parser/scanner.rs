@@ -56,16 +56,19 @@ impl<'a> Parser<'a> {
             return None;
         }
 
-        // So does `a --b` in front of the FROM clause on the same line.
+        // So does `a-- 1`, and `a -- b` in front of the FROM clause or the end of a placeholder.
         let (line, rest) = comment.split_at(comment.find(['\n', '\r']).unwrap_or(comment.len()));
-        let is_operand = line.starts_with(|c| c == '(' || is_word(c));
-        let follows_token = self
-            .text
-            .get(..offset)?
-            .trim_end_matches([' ', '\t'])
-            .ends_with(|c| c == ')' || is_word(c));
-        let has_source = || line.to_ascii_lowercase().contains(" from '");
-        (!(follows_token && is_operand && has_source())).then_some(rest)
+        let before = self.text.get(..offset)?;
+        let ends_operand = |text: &str| text.ends_with(|c| c == ')' || is_word(c));
+        let is_minus = self.prefers_minus
+            && ends_operand(before.trim_end_matches([' ', '\t']))
+            && (ends_operand(before)
+                && line
+                    .trim_start()
+                    .starts_with(|c: char| c == '(' || c.is_ascii_digit())
+                || line.contains('}')
+                || line.to_ascii_lowercase().contains(" from '"));
+        (!is_minus).then_some(rest)
     }
 
     pub(super) fn advance(&mut self, rest: &'a str) {

@@ -10,9 +10,10 @@ use regex_syntax::{
     hir::{ClassUnicode, ClassUnicodeRange},
 };
 
-use super::{Flags, Instruction, Regex};
+use super::{Flags, Instruction, Regex, RequiredText};
 
 const NESTING_MAX: u32 = 110;
+const REQUIRED_CHARACTERS_MAX: usize = 16;
 const UNSUPPORTED_CLASS: &str =
     "Unicode classes, nested classes and set operations are not supported";
 
@@ -41,6 +42,7 @@ impl Regex {
         };
         compiler.compile(&ast)?;
         compiler.regex.program.shrink_to_fit();
+        compiler.regex.required = required_text(&compiler.regex.program);
         Ok(compiler.regex)
     }
 }
@@ -211,6 +213,41 @@ impl Compiler {
         }
         self.emit(Instruction::Class(index))
     }
+}
+
+/// Finds the first literal text that follows an optional part, and that no path skips. A loop before it has no maximum length.
+fn required_text(program: &[Instruction]) -> Option<RequiredText> {
+    let mut optional_until = None;
+    let mut offset_max = 0;
+    for (position, instruction) in program.iter().enumerate() {
+        match instruction {
+            Instruction::Jump(target) | Instruction::Split { target, .. } => {
+                if *target <= position {
+                    return None;
+                }
+                optional_until = optional_until.max(Some(*target));
+            },
+            Instruction::Literal(_) if optional_until.is_some_and(|end| end <= position) => {
+                let text = program.iter().skip(position).map_while(|next| {
+                    if let Instruction::Literal(character) = next {
+                        Some(character)
+                    } else {
+                        None
+                    }
+                });
+                return Some(RequiredText {
+                    text: text.take(REQUIRED_CHARACTERS_MAX).collect(),
+                    offset_max,
+                });
+            },
+            Instruction::Literal(_)
+            | Instruction::AnyCase(_)
+            | Instruction::Class(_)
+            | Instruction::Dot(_) => offset_max += 1,
+            Instruction::Assert(..) | Instruction::Save(_) => {},
+        }
+    }
+    None
 }
 
 fn single(character: char) -> ClassUnicodeRange {

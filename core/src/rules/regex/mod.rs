@@ -23,6 +23,15 @@ pub(super) struct Regex {
     names: BTreeMap<String, usize>,
     groups: usize,
     splits: usize,
+    required: Option<RequiredText>,
+}
+
+/// Text that every match contains. A search skips the positions that are too far from it.
+#[derive(Debug)]
+struct RequiredText {
+    text: String,
+    /// In characters from the start of the match.
+    offset_max: usize,
 }
 
 #[derive(Debug)]
@@ -124,7 +133,12 @@ impl<'a> Search<'a> {
         self.visited.clear();
         self.visited_from = from;
 
-        for start in from..=self.text.len() {
+        let mut starts = self.possible_starts(from)?;
+        loop {
+            let Some(start) = starts.next() else {
+                starts = self.possible_starts(starts.end)?;
+                continue;
+            };
             // All recorded positions lie behind the search.
             if (start - self.visited_from) * self.regex.splits >= self.visited.len() * 64 {
                 self.visited.clear();
@@ -135,7 +149,26 @@ impl<'a> Search<'a> {
                 return Some(start..*self.slots.get(1)?);
             }
         }
-        None
+    }
+
+    /// Returns the next positions at which a match can start.
+    fn possible_starts(&self, from: usize) -> Option<Range<usize>> {
+        let from = (from..=self.text.len()).find(|at| self.text.is_char_boundary(*at))?;
+        let Some(required) = &self.regex.required else {
+            return Some(from..self.text.len() + 1);
+        };
+        let rest = self.text.get(from..)?;
+        let found = rest.find(&required.text);
+        let scanned = found.unwrap_or(rest.len()) + required.text.len();
+        self.budget.charge(STEP_COST + INSTRUCTION_COST * scanned)?;
+
+        let found = found?;
+        let before = rest.get(..found)?.char_indices().rev();
+        let first = before
+            .take(required.offset_max)
+            .last()
+            .map_or(found, |(at, _)| at);
+        Some(from + first..from + found + 1)
     }
 
     fn matches_at(&mut self, mut at: usize) -> Option<bool> {

@@ -192,13 +192,14 @@ async fn test(
     Ok((Extension(Change::Nothing), Json(result)))
 }
 
-fn describe_action(action: &Action, target: &Target) -> String {
+fn describe_action(context: &Context, action: &Action, target: &Target) -> String {
     let topic = &target.topic;
     let effect = match &action.sink {
         None => format!("republish to {topic}"),
         Some(sink) => format!("send to the sink {sink} with the topic {topic}"),
     };
-    match target.payload_device() {
+    let custom = context.services.cluster.0.rules.downlink_topics();
+    match target.payload_devices(&custom).first() {
         Some(device) => {
             format!("{effect}, if the publisher is {device} or may publish to this topic")
         },
@@ -245,7 +246,7 @@ fn evaluate(context: &Context, test: RuleTest) -> Result<RuleTestResult, Problem
         .actions
         .iter()
         .map(|action| match rule.target(action, &input) {
-            Ok(target) => describe_action(action, &target),
+            Ok(target) => describe_action(context, action, &target),
             Err(why) => format!("the action fails: {why}"),
         });
     let (result, mut details) = match result {

@@ -29,5 +29,6 @@ mod node;
 mod openapi;
 mod real;
 mod refusals;
+mod rules;
 mod servers;
 mod support;

@@ -48,6 +48,16 @@ impl Api {
         self.send("GET", uri, &[], "").await
     }
 
+    /// Stores a resource of the catalog, and returns its spec.
+    pub async fn put_spec(&self, path: &str, spec: Value) -> Value {
+        let body = serde_json::json!({ "spec": spec }).to_string();
+        let response = self
+            .send("PUT", &format!("/api/v1/{path}"), &[JSON], &body)
+            .await;
+        assert!(response.status < 300, "{response:?}");
+        response.json()["spec"].take()
+    }
+
     pub async fn send(
         &self,
         method: &str,

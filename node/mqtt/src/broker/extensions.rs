@@ -81,9 +81,9 @@ impl Broker {
         self.common.extensions.artifacts.get_or_init(|| artifacts);
     }
 
-    /// Whether every node continues a message's chain of causes in the responses of shadows.
-    pub fn propagates_causes(&self) -> bool {
-        self.common.nodes.oldest_release() >= Release::V0_4
+    /// The oldest release among the nodes of the cluster.
+    pub fn oldest_release(&self) -> Release {
+        self.common.nodes.oldest_release()
     }
 
     /// Returns the principal and address of the local connection that published a message.

@@ -10,7 +10,10 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, VecDeque},
     net::IpAddr,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     thread::available_parallelism,
     time::Duration,
 };
@@ -27,9 +30,11 @@ use umbel_actors::{
     tasks::{Next, Task, TaskHandle},
 };
 use umbel_core::{
-    catalog::{Kind, Resources},
+    catalog::{Catalog, Kind, Resources},
+    cluster::Release,
     ids::{ClientId, Name},
     message::Message,
+    profiles::DownlinkTopics,
     rules::{Environment, Rule},
     streams::{Author, Publisher, parse_basic_ingest},
     topic::{Match, Trie},
@@ -52,8 +57,10 @@ use crate::{
 
 /// The publisher of republished messages.
 const PUBLISHER: &str = "$rule";
-/// Requests that a rule can make in reaction to one device's shadows, while a node runs release 0.3.
+/// Messages to one reserved topic in reaction to the cluster's messages, while a node runs release 0.3.
 const REACTIONS_PER_MINUTE: u32 = 100;
+/// Reactions of one rule on all topics of one device. Ends a loop whose topic changes in each round.
+const DEVICE_REACTIONS_PER_MINUTE: u32 = 10 * REACTIONS_PER_MINUTE;
 /// Rule tests that run or wait.
 const TESTS_MAX: usize = 16;
 const RULE_THREADS_MAX: usize = 4;
@@ -74,11 +81,15 @@ struct RuleSet {
 pub struct RuleEngine {
     this: Weak<Self>,
     rules: ArcSwap<RuleSet>,
+    downlink_topics: ArcSwap<DownlinkTopics>,
+    /// Caches that all nodes run 0.4, which is permanent.
+    is_upgraded: AtomicBool,
     broker: Weak<Broker>,
     /// Weak, because the broker holds this engine and the sinks hold the broker.
     sinks: Weak<Sinks>,
     publisher: ClientId,
     reactions: RateLimiter,
+    device_reactions: RateLimiter,
     fan_out: Mutex<FanOut>,
     backlog: Arc<Backlog>,
     rule_threads: Arc<Semaphore>,
@@ -133,10 +144,13 @@ impl RuleEngine {
         Arc::new_cyclic(|this| Self {
             this: Weak::clone(this),
             rules: ArcSwap::from_pointee(RuleSet::empty(Resources::default())),
+            downlink_topics: ArcSwap::default(),
+            is_upgraded: AtomicBool::new(false),
             broker: Arc::downgrade(broker),
             sinks: Arc::downgrade(sinks),
             publisher: ClientId::parse(PUBLISHER).expect("a valid client ID"),
             reactions: RateLimiter::new(REACTIONS_PER_MINUTE),
+            device_reactions: RateLimiter::new(DEVICE_REACTIONS_PER_MINUTE),
             fan_out: Mutex::default(),
             backlog: Arc::default(),
             rule_threads: Arc::new(Semaphore::new(threads.clamp(1, RULE_THREADS_MAX))),
@@ -157,6 +171,21 @@ impl RuleEngine {
         })?;
         let result = run_blocking(&self.test_thread, test).await;
         result.ok_or_else(|| ServiceError::new(error::Kind::Internal))
+    }
+
+    pub fn downlink_topics(&self) -> Arc<DownlinkTopics> {
+        self.downlink_topics.load_full()
+    }
+
+    /// Such a node neither continues a chain of causes nor reads `any_device`.
+    fn has_node_of_0_3(&self) -> bool {
+        if self.is_upgraded.load(Ordering::Relaxed) {
+            return false;
+        }
+        let oldest = self.broker.upgrade().map(|broker| broker.oldest_release());
+        self.is_upgraded
+            .store(oldest >= Some(Release::V0_4), Ordering::Relaxed);
+        oldest == Some(Release::V0_3)
     }
 
     fn adopt(&self, source: &Resources) {
@@ -286,7 +315,11 @@ pub fn follow(services: &Services, adopted: watch::Sender<u64>) -> TaskHandle {
     let task = Task::new("rule_reload").on(catalog.store.watch());
     let adopt = move || {
         let revision = catalog.revision();
-        engine.adopt(&catalog.read(|catalog| catalog.snapshot(Kind::Rule)));
+        let current = catalog.read(Catalog::clone);
+        if let Some(topics) = engine.downlink_topics().updated(&current) {
+            engine.downlink_topics.store(Arc::new(topics));
+        }
+        engine.adopt(&current.snapshot(Kind::Rule));
         adopted.send_replace(revision);
         Next::Scheduled
     };

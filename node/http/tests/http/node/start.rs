@@ -34,13 +34,13 @@ use umbel_services::{
     users::PasswordChecker,
 };
 use umbel_storage::{
-    memory::{MemoryLedger, MemoryLog, MemoryState},
+    memory::{MemoryLedger, MemoryLog, MemoryState, OneNode},
     nodes::Nodes,
 };
 
 use super::{
     CRASHING_DEVICE, FEED_CAPACITY, Health, NOW, SHARDS, TIMEOUT, TestNode,
-    cluster::{ME, ScriptedCluster},
+    cluster::{BrokerNodes, ME, ScriptedCluster},
 };
 
 struct TestClock(Instant);
@@ -154,7 +154,16 @@ async fn start_fleet(
     clock: &Arc<dyn Clock>,
 ) -> (Arc<Broker>, FleetRouter, Running, GatewayTasks) {
     let ledger = || Arc::new(ledger.clone());
-    let broker = Broker::standalone(broker::Config::default(), ledger(), Arc::clone(clock));
+    let broker = Broker::new(
+        broker::Config::default(),
+        ledger(),
+        Arc::clone(clock),
+        Arc::new(BrokerNodes {
+            standalone: OneNode::new(ME, ledger()),
+            cluster: Arc::clone(&cluster.nodes),
+        }),
+        Arc::new(broker::NoPeers),
+    );
     let crash = |id: &ClientId| assert!(id.as_str() != CRASHING_DEVICE, "panicked");
     let config = umbel_actors::Config {
         feed_capacity: FEED_CAPACITY,

@@ -142,7 +142,10 @@ impl RunState<'_> {
     ) -> Started {
         let original = &firing.step.message;
         let started = target.and_then(|target| {
-            let Target { topic, provenance } = target.authorize(&self.publisher)?;
+            let Target { topic, provenance } = target.authorize(
+                self.effective_publisher(firing),
+                &firing.engine.downlink_topics.load(),
+            )?;
             let mut message =
                 Message::from_cluster(topic, payload, action.qos, original.received_at);
             let Some(sink) = &action.sink else {
@@ -173,7 +176,7 @@ impl RunState<'_> {
         let id = *self.cause_id.get_or_insert_with(rand::random);
         let is_ingest = parse_basic_ingest(&message.topic).is_some();
         if self.is_untraced && !is_ingest && message.topic.starts_with('$') {
-            self.limit_untraced(firing)?;
+            Self::limit_untraced(firing, &message.topic)?;
         }
         message.publisher = Some(engine.publisher.clone());
         message.cause = Some(Arc::new(Cause {
@@ -186,6 +189,7 @@ impl RunState<'_> {
                 .cloned(),
             rules: step.chain().iter().chain([&active.name]).cloned().collect(),
             has_failed: step.has_failed(),
+            open_prefixes: self.publisher.open_prefixes(&message.topic),
         }));
 
         // An error action triggers no rules.
@@ -202,12 +206,19 @@ impl RunState<'_> {
             }
         }
 
-        let publisher = if active.rule.allows_any_device {
+        engine.publish(
+            message,
+            Author::Rule(self.effective_publisher(firing), provenance),
+        )
+    }
+
+    /// The permissions that a device from the payload needs. The check starts when `any_device` can be stored.
+    fn effective_publisher(&self, firing: Firing<'_>) -> &Publisher<'_> {
+        if firing.active.rule.allows_any_device || firing.engine.has_node_of_0_3() {
             Publisher::TRUSTED
         } else {
             &self.publisher
-        };
-        engine.publish(message, Author::Rule(publisher, provenance))
+        }
     }
 
     fn count_republish(&mut self, engine: &RuleEngine, cause: u64) -> Result<(), String> {
@@ -226,22 +237,26 @@ impl RunState<'_> {
     }
 
     /// During an upgrade from 0.3, a chain ends at another node's shadow. Only a rate ends such a loop.
-    fn limit_untraced(&self, firing: Firing<'_>) -> Result<(), String> {
+    fn limit_untraced(firing: Firing<'_>, topic: &str) -> Result<(), String> {
         let Firing { engine, active, .. } = firing;
-        if engine
-            .broker
-            .upgrade()
-            .is_some_and(|broker| broker.propagates_causes())
-        {
+        if !engine.has_node_of_0_3() {
             return Ok(());
         }
-        let Some(device) = &self.publisher.subject else {
-            return Ok(());
-        };
-        let key = format!("{}/{device}", active.name);
-        if engine.reactions.try_acquire(&key, Instant::now()).is_err() {
+        if engine.reactions.try_acquire(topic, Instant::now()).is_err() {
             return Err(format!(
-                "the rule reacts to `{device}` too often, probably in a loop"
+                "rules publish to `{topic}` too often, probably in a loop"
+            ));
+        }
+
+        let device = topic.split('/').nth(2).unwrap_or_default();
+        let key = format!("{}/{device}", active.name);
+        if engine
+            .device_reactions
+            .try_acquire(&key, Instant::now())
+            .is_err()
+        {
+            return Err(format!(
+                "the rule publishes to `{device}` too often, probably in a loop"
             ));
         }
         Ok(())

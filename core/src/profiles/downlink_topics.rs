@@ -1,0 +1,122 @@
+//! The custom topics on which single devices receive messages, according to profiles and policies.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use super::{Profile, pattern::TopicPattern};
+use crate::{
+    ids::{DeviceId, Name},
+    policy::{DEVICE_ROOTS, Policy},
+    resource::{Catalog, Kind},
+};
+
+#[derive(Default)]
+pub struct DownlinkTopics {
+    source: Catalog,
+    by_policy: BTreeMap<Name, Vec<String>>,
+    of_policies: Vec<TopicPattern>,
+    of_profiles: Vec<(TopicPattern, Arc<Profile>)>,
+}
+
+impl DownlinkTopics {
+    /// Returns the topics of a later catalog, or `None` if no policy or profile has changed.
+    pub fn updated(&self, catalog: &Catalog) -> Option<Self> {
+        let policies = catalog.changed_since(&self.source, Kind::Policy);
+        let has_same_profiles = catalog
+            .changed_since(&self.source, Kind::Profile)
+            .is_empty();
+        if policies.is_empty() && has_same_profiles {
+            return None;
+        }
+
+        let mut by_policy = self.by_policy.clone();
+        for name in policies {
+            let policy = catalog
+                .get(Kind::Policy, &name)
+                .and_then(|stored| Policy::parse(&Kind::Policy.redact(&stored.spec)).ok());
+            by_policy.insert(
+                name,
+                policy
+                    .as_ref()
+                    .map(Policy::downlink_topics)
+                    .unwrap_or_default(),
+            );
+        }
+        by_policy.retain(|_, topics| !topics.is_empty());
+
+        Some(Self {
+            source: catalog.clone(),
+            of_policies: patterns(by_policy.values().flatten().cloned().collect()),
+            of_profiles: if has_same_profiles {
+                self.of_profiles.clone()
+            } else {
+                profile_patterns(catalog)
+            },
+            by_policy,
+        })
+    }
+
+    /// Lists the devices that a topic addresses, each with the index of its level.
+    pub(crate) fn devices_of(&self, topic: &str) -> impl Iterator<Item = (usize, DeviceId)> {
+        let by_policies = self.of_policies.iter().filter_map(move |pattern| {
+            let (level, name) = capture(pattern, topic)?;
+            Some((level, DeviceId::parse(name).ok()?))
+        });
+        by_policies.chain(
+            self.of_profiles
+                .iter()
+                .filter_map(move |(pattern, profile)| {
+                    let (level, name) = capture(pattern, topic)?;
+                    Some((level, profile.device_id(name).ok()?))
+                }),
+        )
+    }
+}
+
+fn capture<'a>(pattern: &'a TopicPattern, topic: &'a str) -> Option<(usize, &'a str)> {
+    let (_, name) = pattern.captures(topic)?.pop()?;
+    Some((
+        pattern.levels().position(|(_, named)| named.is_some())?,
+        name,
+    ))
+}
+
+fn profile_patterns(catalog: &Catalog) -> Vec<(TopicPattern, Arc<Profile>)> {
+    let mut all = Vec::new();
+    for profile in catalog.profiles().iter() {
+        let subscribed = profile.subscribe.iter().map(|pattern| pattern.text.clone());
+        let commands = profile
+            .commands
+            .values()
+            .map(|command| command.topic.device_pattern());
+        let own = patterns(subscribed.chain(commands).collect());
+        all.extend(
+            own.into_iter()
+                .map(|pattern| (pattern, Arc::clone(profile))),
+        );
+    }
+    all
+}
+
+/// Converts topics with `{device}`. Any level with `*`, `?` or a policy variable becomes a wildcard.
+fn patterns(topics: BTreeSet<String>) -> Vec<TopicPattern> {
+    let is_custom = |topic: &String| !DEVICE_ROOTS.iter().any(|root| topic.starts_with(root));
+    let convert = |topic: String| {
+        let levels = topic
+            .split('/')
+            .map(|level| match level.trim_end_matches('*') {
+                stem if stem.ends_with("{device}") && !stem.contains(['*', '?', '$']) => stem,
+                _ if level.contains(['*', '?']) || level.contains("${") => "+",
+                _ => level,
+            });
+        let tail = topic.ends_with('*').then_some("#");
+        TopicPattern::parse(&levels.chain(tail).collect::<Vec<_>>().join("/")).ok()
+    };
+    topics
+        .into_iter()
+        .filter(is_custom)
+        .filter_map(convert)
+        .collect()
+}
