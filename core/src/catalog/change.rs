@@ -191,6 +191,8 @@ fn propose(
     check(catalog, kind, name, &wanted)?;
     if kind == Kind::Policy {
         wanted = versions::replace_default(current.map(AsRef::as_ref), wanted, now);
+    } else if kind == Kind::Group {
+        groups::spec::preserve_restriction(catalog, name, &mut wanted);
     }
     status::attach(catalog, change, &mut wanted, (revision, now))?;
     decide_store(catalog, change, wanted, (revision, now))

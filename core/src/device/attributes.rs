@@ -66,6 +66,8 @@ pub struct Attributes {
     /// The number of revisions that do not count toward the AWS thing version: changes to groups,
     /// tags and Umbel-only fields.
     pub unversioned: u64,
+    /// Set by connects, not by patches. Since 0.4.
+    pub unattached_use: Option<super::UnattachedUse>,
 }
 
 /// An invalid attribute patch.

@@ -13,6 +13,12 @@ pub enum IdClaim {
     Listener,
     /// A certificate of this device. All certificates of a device share their client IDs and sessions.
     Device(DeviceId),
+    /// Like `Device`, and can take the session of `predecessor`, a certificate of that device whose session has no claim.
+    /// [`Self::of`] reads it as `Device`.
+    Successor {
+        device: DeviceId,
+        predecessor: Box<str>,
+    },
     /// A certificate of the device whose ID the server assigned to this client.
     Assigned,
     /// A certificate without a device, whose policy allows the ID.
@@ -27,6 +33,10 @@ impl IdClaim {
         let claim = match self {
             Self::Listener => return listener.to_owned(),
             Self::Device(device) => device.as_str(),
+            Self::Successor {
+                device,
+                predecessor,
+            } => &format!("{device}{SEPARATOR}{predecessor}"),
             Self::Assigned => "$assigned",
             Self::Policy => "$policy",
             Self::Authorizer => "$authorizer",
@@ -37,7 +47,10 @@ impl IdClaim {
     /// Splits the `listener` field of a session into the name and the claim.
     pub fn split(field: &str) -> (&str, Self) {
         let (listener, claim) = field.split_once(SEPARATOR).unwrap_or((field, ""));
-        let claim = match claim {
+        let claim = match claim
+            .split_once(SEPARATOR)
+            .map_or(claim, |(claim, _)| claim)
+        {
             "$assigned" => Self::Assigned,
             "$policy" => Self::Policy,
             "$authorizer" => Self::Authorizer,
@@ -48,5 +61,35 @@ impl IdClaim {
 
     pub fn of(field: &str) -> Self {
         Self::split(field).1
+    }
+
+    /// See [`Self::Successor`].
+    pub(super) fn predecessor(field: &str) -> Option<&str> {
+        field.split(SEPARATOR).nth(2)
+    }
+}
+
+/// Records that only certificates with [`IdClaim::Policy`] have ever used a client ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UnattachedUse {
+    /// Has the start of the certificate ID.
+    One([u8; 6]),
+    Several,
+}
+
+impl UnattachedUse {
+    /// The use by one certificate. Also reads the stored form.
+    pub fn by(certificate_id: &str) -> Self {
+        certificate_id
+            .as_bytes()
+            .first_chunk()
+            .map_or(Self::Several, |start| Self::One(*start))
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        match self {
+            Self::One(start) => str::from_utf8(start).unwrap_or_default(),
+            Self::Several => "",
+        }
     }
 }

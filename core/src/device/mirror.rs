@@ -91,6 +91,7 @@ fn mirror_record(scene: InputContext<'_>, said: Attributes, listed: bool) -> Cha
     record.attributes = Attributes {
         derived: std::mem::take(&mut record.attributes.derived),
         unversioned: record.attributes.unversioned + u64::from(is_unversioned),
+        unattached_use: record.attributes.unattached_use,
         ..said
     };
     record.revision = record.revision.saturating_add(u64::from(!is_new));

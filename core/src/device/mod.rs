@@ -59,7 +59,7 @@ pub use enrolment::{
 };
 pub use health::Health;
 pub use heartbeat::{Heartbeat, HeartbeatRule, HeartbeatSender, MISSED_HEARTBEATS};
-pub use id_claim::IdClaim;
+pub use id_claim::{IdClaim, UnattachedUse};
 pub use input::{
     Admission, Connect, Disconnect, DisconnectReason, FlappingRule, GatewayStatus, Input, Rules,
     Timer,

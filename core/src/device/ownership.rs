@@ -17,7 +17,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Connect, ENTRIES_MAX, IdClaim, Kind, Link, Rules, Session, machine::RecordUpdate};
+use super::{
+    Connect, ENTRIES_MAX, IdClaim, Kind, Link, Rules, Session, UnattachedUse, machine::RecordUpdate,
+};
 
 /// The strength with which a listener authenticates client IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,12 +126,13 @@ impl RecordUpdate<'_> {
                     holder,
                     IdClaim::Device(_) | IdClaim::Assigned | IdClaim::Policy
                 ) || held.principal == connect.principal
-                    || self.rules.proof(&held.listener, held.kind) == ClientIdProof::Claim;
+                    || is_app_id
+                        && self.rules.proof(&held.listener, held.kind) == ClientIdProof::Claim;
                 Some(is_displaceable && self.record.kind == connect.kind)
             },
-            claim @ IdClaim::Device(_) => {
-                (is_app_id && (holder == claim || holder == IdClaim::Policy)).then_some(true)
-            },
+            claim @ (IdClaim::Device(_) | IdClaim::Successor { .. }) => (is_app_id
+                && (holder == claim || holder == IdClaim::Policy || is_predecessor(held, connect)))
+            .then_some(true),
             IdClaim::Authorizer => {
                 let is_same = authorizer_of(&held.principal)
                     .is_some_and(|name| Some(name) == authorizer_of(&connect.principal));
@@ -141,6 +144,20 @@ impl RecordUpdate<'_> {
                 (is_fleet && holder == IdClaim::Policy && !is_app_id).then_some(true)
             },
         }
+    }
+
+    /// Call this before the connection is counted.
+    pub(super) fn record_unattached_use(&mut self, connect: &Connect) {
+        let is_first = self.record.version_number.is_none();
+        let own = UnattachedUse::by(&connect.principal);
+        let used = &mut self.record.attributes.unattached_use;
+        *used = if IdClaim::of(&connect.listener) != IdClaim::Policy {
+            None
+        } else if is_first || *used == Some(own) {
+            Some(own)
+        } else {
+            used.and(Some(UnattachedUse::Several))
+        };
     }
 
     /// Records the profile of a shared certificate in the same commit as the session. A known
@@ -171,9 +188,15 @@ impl RecordUpdate<'_> {
             _ => {
                 session.kind == Kind::Device && connect.kind == Kind::Device
                     || is_same_principal(session, connect)
+                    || is_predecessor(session, connect)
             },
         }
     }
+}
+
+fn is_predecessor(held: &Session, connect: &Connect) -> bool {
+    IdClaim::predecessor(&connect.listener) == Some(held.principal.as_str())
+        && IdClaim::of(&held.listener) == IdClaim::Listener
 }
 
 fn authorizer_of(principal: &str) -> Option<&str> {

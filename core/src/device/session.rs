@@ -16,6 +16,7 @@ impl RecordUpdate<'_> {
         if !is_admitted || !self.may_use_client_id(&connect) {
             return super::machine::reply_only(Reply::NotListed);
         }
+        self.record_unattached_use(&connect);
         let previous = self.record.session.take();
         let resumed = !connect.clean_start
             && previous.as_ref().is_some_and(|session| {

@@ -7,7 +7,7 @@ use crate::{
         Verb::{self, Delete, Read, Write},
     },
     ids::Name,
-    policy::{Action, DEFAULT_DEVICE_POLICY, Holder, Policy, Variable},
+    policy::{Action, DEFAULT_DEVICE_POLICY, Holder, NO_PERMISSIONS_POLICY, Policy, Variable},
     resource::{Catalog, Kind},
 };
 
@@ -36,6 +36,9 @@ impl Permissions {
     pub(super) fn for_policy(catalog: &Catalog, name: &Name, holder: Holder<'_>) -> Self {
         // Every device has this policy by default.
         if name.as_str() == DEFAULT_DEVICE_POLICY && holder != Holder::Any {
+            return Self::none();
+        }
+        if name.as_str() == NO_PERMISSIONS_POLICY && catalog.get(Kind::Policy, name).is_none() {
             return Self::none();
         }
         // A policy that this node does not know yet could allow anything.

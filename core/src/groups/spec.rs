@@ -6,7 +6,7 @@ use crate::{
     device::Attributes,
     ids::Name,
     json::{self, Json, JsonObject},
-    policy::DEFAULT_DEVICE_POLICY,
+    policy::{DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY},
     query::Query,
     resource::{Catalog, InvalidField, Kind, Resource, ResourceRef, Spec},
 };
@@ -38,11 +38,11 @@ impl Group {
 }
 
 pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
-    // The default device policy exists even without a resource.
+    // These two policies exist even without a resource.
     let policies = read(spec)?
         .policies
         .into_iter()
-        .filter(|name| name.as_str() != DEFAULT_DEVICE_POLICY);
+        .filter(|name| ![DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY].contains(&name.as_str()));
     let used = |name| ResourceRef {
         kind: Kind::Policy,
         name,
@@ -126,6 +126,37 @@ pub(crate) fn check_parent(
         return Err(spec.error("parent", detail));
     }
     Ok(())
+}
+
+/// Adds the placeholder to a group that loses its last `Allow`. Its devices would otherwise get the default policy.
+pub(crate) fn preserve_restriction(catalog: &Catalog, name: &Name, wanted: &mut JsonObject) {
+    let restricts = |policies: &[Name]| policies.iter().any(|policy| !catalog.is_deny_only(policy));
+    let before = catalog.policies_of_group(name);
+    if !restricts(&before)
+        || before
+            .iter()
+            .any(|policy| policy.as_str() == DEFAULT_DEVICE_POLICY)
+    {
+        return;
+    }
+
+    let group = read(&Spec::new(wanted)).unwrap_or_default();
+    let inherited = group
+        .parent
+        .map(|parent| catalog.policies_of_group(&parent))
+        .unwrap_or_default();
+    let has_room = group.query.is_none() && group.policies.len() < POLICIES_MAX;
+    if has_room && !restricts(&group.policies) && !restricts(&inherited) {
+        let policies = group
+            .policies
+            .iter()
+            .map(Name::as_str)
+            .chain([NO_PERMISSIONS_POLICY]);
+        wanted.insert(
+            "policies",
+            Json::Array(policies.map(|policy| Json::Text(policy.into())).collect()),
+        );
+    }
 }
 
 impl Catalog {

@@ -26,6 +26,7 @@ fn camera() -> DeviceRecord {
             site: Some("North Hall".to_owned()),
             region: None,
             unversioned: 0,
+            unattached_use: None,
             groups: ["doors", "Floor-3"]
                 .map(|group| Name::parse(group).expect(group))
                 .into(),

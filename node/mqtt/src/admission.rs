@@ -18,7 +18,7 @@ use crate::{
         AuthError, Authenticator, ConnectedClient, Credentials, Identity, Reauthorization,
     },
     broker::{
-        Broker, CLIENT_ID_IN_USE,
+        Broker, CLIENT_ID_IN_USE, OpenConnection,
         diagnostics::{TraceEvent, TraceInput},
     },
     close::{Close, CloseCause},
@@ -158,9 +158,19 @@ impl BrokerAdmission {
         let as_device = device.clone().filter(|_| identity.kind == Kind::Device);
         let by_profile = as_device.clone().zip(identity.profile.clone());
         let client = identity.client.clone();
+        let dependencies = self.authenticator.dependencies(ConnectedClient {
+            listener: &peer.listener,
+            certificates: peer.certificates.as_deref(),
+            client: &client,
+            principal: &principal,
+            device: device.as_ref(),
+            is_attached: identity.is_attached,
+            address: peer.address.ip(),
+            policy: &identity.policy,
+        });
         let opened = self.broker.connect(connect, identity, peer).await;
         self.authenticator.on_connect_finished(&client, &principal);
-        let opened = match opened {
+        let mut opened = match opened {
             Ok(opened) => opened,
             Err(mut ack) => {
                 // The shard owner has one reply for both causes.
@@ -181,6 +191,7 @@ impl BrokerAdmission {
             let words = "the client's credentials were revoked while it connected";
             return Err(reject_with(reason, words).into());
         }
+        opened.0.set_dependencies(dependencies);
         let has_missed_change = self.authenticator.change_count() != change_count;
         if has_missed_change {
             self.authenticator.recheck(&principal, device.as_ref());
@@ -210,6 +221,19 @@ fn credentials<'a>(connect: &'a Connect, peer: &'a Peer, is_assigned: bool) -> C
         is_persistent: !connect.clean_start
             || connect.session_expiry.is_some_and(|seconds| seconds > 0),
         will_topic: connect.will.as_ref().map(|will| will.topic.as_str()),
+    }
+}
+
+fn connected_client<'a>(peer: &'a Peer, connection: &'a OpenConnection) -> ConnectedClient<'a> {
+    ConnectedClient {
+        listener: &peer.listener,
+        certificates: peer.certificates.as_deref(),
+        client: connection.client(),
+        principal: &connection.principal,
+        device: connection.device.as_ref(),
+        is_attached: connection.is_attached,
+        address: peer.address.ip(),
+        policy: &connection.policy,
     }
 }
 
@@ -258,16 +282,14 @@ impl Admission for BrokerAdmission {
         let Some(connection) = session.open_connection() else {
             return true;
         };
-        let known = ConnectedClient {
-            listener: &peer.listener,
-            certificates: peer.certificates.as_deref(),
-            client: session.client(),
-            principal: &connection.principal,
-            device: connection.device.as_ref(),
-            is_attached: connection.is_attached,
-            address: peer.address.ip(),
-            policy: session.policy(),
-        };
+        let known = connected_client(peer, &connection);
+        let change_count = self.authenticator.change_count();
+        session.set_dependencies(self.authenticator.dependencies(known));
+        if self.authenticator.change_count() != change_count {
+            // The dependencies may be outdated already.
+            session.request_reauthorization();
+        }
+
         match self.authenticator.reauthorize(known) {
             Reauthorization::Unchanged => true,
             Reauthorization::NewPolicy(policy) => {

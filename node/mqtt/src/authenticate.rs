@@ -87,6 +87,11 @@ pub trait Authenticator: Send + Sync + 'static {
         Reauthorization::Unchanged
     }
 
+    /// Returns a hash for each shared resource that [`Self::reauthorize`] reads. See [`Broker::invalidate`](crate::broker::Broker::invalidate).
+    fn dependencies(&self, _known: ConnectedClient<'_>) -> Vec<u64> {
+        Vec::new()
+    }
+
     /// Returns the current expiry time of a credential whose expiry can change.
     fn expires_at(&self, _known: ConnectedClient<'_>) -> Option<Timestamp> {
         None

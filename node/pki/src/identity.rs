@@ -2,7 +2,11 @@
 
 use rustls_pki_types::CertificateDer;
 use thiserror::Error;
-use x509_parser::{certificate::X509Certificate, prelude::FromDer};
+use x509_parser::{
+    certificate::{X509Certificate, X509CertificateParser},
+    nom::Parser as _,
+    prelude::FromDer,
+};
 
 /// Failure to extract an identity from a certificate.
 #[derive(Debug, Error)]
@@ -47,6 +51,27 @@ impl CertificateIdentity {
             common_name: common_name.to_owned(),
             serial: parsed.raw_serial_as_string().replace(':', ""),
         })
+    }
+}
+
+/// The names in a certificate, in DER.
+#[derive(Debug, Default)]
+pub struct RawNames {
+    pub subject: Vec<u8>,
+    pub issuer: Vec<u8>,
+}
+
+impl RawNames {
+    /// The names of a malformed certificate are empty.
+    pub fn of(certificate: &CertificateDer<'_>) -> Self {
+        let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+        let Ok((_, fields)) = parser.parse(certificate.as_ref()) else {
+            return Self::default();
+        };
+        Self {
+            subject: fields.subject().as_raw().to_vec(),
+            issuer: fields.issuer().as_raw().to_vec(),
+        }
     }
 }
 

@@ -41,7 +41,7 @@ pub use device_key::{DeviceKey, write_certificate, write_secret};
 pub use fields::certificate_fields;
 pub use files::{CERTIFICATE_FILE, KEY_FILE, load_certificates, load_key};
 pub use identity::{
-    CertificateIdentity, CertificateIdentityError, public_key, sha256_hex, subject,
+    CertificateIdentity, CertificateIdentityError, RawNames, public_key, sha256_hex, subject,
 };
 pub use issued_by::{certificate_id, has_signed};
 pub use issuer::{InvalidCaError, validate_ca_certificate};

@@ -125,7 +125,7 @@ impl TlsListeners {
         })
     }
 
-    /// Sets the callback to run when the trusted CAs may have changed.
+    /// Sets the callback of [`Self::reauthorize`].
     pub(super) fn set_reauthorize_hook(&mut self, judge: impl Fn() + Send + Sync + 'static) {
         self.judge_again = Some(Arc::new(judge));
     }
@@ -194,8 +194,6 @@ impl TlsListeners {
         };
         self.replace(&fresh)?;
         *offer = fresh;
-        drop(offer);
-        self.reauthorize();
         Ok(())
     }
 
@@ -218,7 +216,6 @@ impl TlsListeners {
                 tracing::error!(%error, "cannot apply the catalog's CAs to the listeners: fix the error, then reload the certificates");
             },
         }
-        self.reauthorize();
     }
 
     fn replace(&self, offer: &TlsInputs) -> Result<(), StartError> {

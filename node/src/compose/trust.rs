@@ -44,7 +44,7 @@ pub(super) async fn load_users_and_policies(cluster: &Cluster, access: &AccessCo
     access.require_freshness(&cluster.freshness);
 }
 
-/// Applies changes to the catalog's policies and CAs, and reauthorizes open connections.
+/// Applies changes to the catalog's policies and CAs, and reauthorizes the affected connections.
 pub(super) fn follow(
     access: &Arc<AccessControl>,
     (cluster, broker): (&Cluster, &Arc<Broker>),
@@ -76,17 +76,13 @@ struct Reloader {
 impl Reloader {
     async fn run(&self) -> TaskResult {
         let revision = *self.catalog.watch().borrow();
-        if self
-            .catalog
-            .read(|catalog| self.access.apply_catalog(catalog))
-        {
-            self.listeners.reauthorize();
-        }
-        self.access.apply_account_changes(&self.broker);
+        self.catalog
+            .read(|catalog| self.access.apply_catalog(catalog));
         let named = TrustedCatalogCas::from_cas(&self.signers.catalog_cas());
         let listeners = self.listeners.clone();
         // This reads files if the CAs have changed.
         let trusted = tokio::task::spawn_blocking(move || listeners.set_catalog_cas(named)).await;
+        self.access.apply_changes(&self.broker).await;
         self.adopted.send_replace(revision);
         trusted?;
         Ok(Next::Scheduled)

@@ -62,8 +62,11 @@ fn a_wildcard_takes_no_id_from_other_credentials(platform: &Platform) {
     assert_refused(&unattached.with_id(&own.name), "has other credentials");
     assert_refused(&fleet.with_id("unknown"), "not listed");
     let mut camera = connect(&fleet);
-    assert_refused(&unattached.with_id(&fleet.name), "client ID belongs to");
+    assert_refused(&unattached.with_id(&fleet.name), "has other credentials");
     assert!(camera.is_open());
+    let plain = platform.enroll(C::ClientId, T::Tcp);
+    connect(&plain);
+    assert_refused(&unattached.with_id(&plain.name), "has other credentials");
 
     assert_refused(&imported.with_id(&unattached.name), "client ID belongs to");
     platform.withdraw(W::DetachThing, &imported);
@@ -93,13 +96,17 @@ fn a_claim_provisions_new_devices_only(platform: &Platform) {
     connect(&victim);
 
     let mut client = platform.enroll(C::Unattached, T::Tls);
-    let mut claim = connect(&client.with_id(&victim.name));
-    let keys = claim.request("$aws/certificates/create/json", &json!({}));
-    let mut provision = |name: &str| {
+    let unattached = platform.enroll(C::Unattached, T::Tls);
+    connect(&unattached);
+    let keys =
+        connect(&client.with_id("pump")).request("$aws/certificates/create/json", &json!({}));
+    let provision = |name: &str| {
+        let mut claim = connect(&client.with_id(name));
         let body = json!({"certificateOwnershipToken": keys["certificateOwnershipToken"], "parameters": {"Name": name}});
         claim.request("$aws/provisioning-templates/pumps/provision/json", &body)
     };
     assert_eq!(provision(&victim.name)["statusCode"], 409);
+    assert_eq!(provision(&unattached.name)["statusCode"], 409);
     assert_eq!(provision("pump")["thingName"], "pump");
 
     let [pem, key] = ["certificatePem", "privateKey"].map(|field| keys[field].as_str().unwrap());

@@ -81,6 +81,7 @@ axis!(Transport {
     AlpnWebSocket,
     AlpnHttps,
     AwsApi,
+    NativeApi,
 });
 
 use {Credential as C, Transport as T, Withdrawal as W};
@@ -194,6 +195,14 @@ impl Credential {
             T::AlpnMqtt => is_on_shared_port && self != C::Token,
             // A client certificate needs the ALPN name of MQTT or HTTPS.
             T::AlpnWebSocket => self.method() == Method::Authorizer,
+            T::NativeApi => matches!(
+                self,
+                C::OwnCertificate
+                    | C::AttachedCertificate
+                    | C::ProfileApp
+                    | C::IssuedApp
+                    | C::Token
+            ),
             T::AlpnHttps | T::AwsApi => {
                 is_on_shared_port
                     && !matches!(
@@ -219,7 +228,7 @@ impl Transport {
     }
 
     const fn is_https(self) -> bool {
-        matches!(self, T::AlpnHttps | T::AwsApi)
+        matches!(self, T::AlpnHttps | T::AwsApi | T::NativeApi)
     }
 }
 

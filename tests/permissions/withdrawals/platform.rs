@@ -33,6 +33,7 @@ ca = "@/ca/ca.pem"
 certificate = "@/ca/server.pem"
 key = "@/ca/server.key"
 [api]
+bind = "127.0.0.1:0"
 requests_per_minute = 1000000
 [aws]
 bind = "127.0.0.1:0"
@@ -65,7 +66,12 @@ pub(super) fn policy(effect: &str, resources: &[&str]) -> Value {
 /// Returns the name and the configuration of a listener.
 fn listener(credential: Credential, transport: Transport) -> (String, String) {
     let Some(kind) = transport.listener_kind() else {
-        return ("aws".to_owned(), String::new());
+        let name = if transport == T::NativeApi {
+            "api"
+        } else {
+            "aws"
+        };
+        return (name.to_owned(), String::new());
     };
     let method = if kind == ListenerKind::Alpn {
         Method::RegisteredCertificate
@@ -244,6 +250,7 @@ impl Platform {
             &[
                 "client/${iot:Connection.Thing.ThingName}*",
                 "topic/${iot:Connection.Thing.ThingName}",
+                "thing/${iot:Connection.Thing.ThingName}",
             ],
         );
         self.put("policies/own", &own);

@@ -65,14 +65,36 @@ impl Client {
         }
     }
 
-    /// Over HTTPS, publishes one message and returns a closed connection.
+    /// Over HTTPS, makes one write and returns a closed connection.
     pub(super) fn try_access(&self) -> Option<Connection> {
+        if self.transport == T::NativeApi {
+            return self
+                .updates_shadow()
+                .then(|| Connection::new(std::io::empty()));
+        }
         if self.transport.is_https() {
             return self
                 .publishes_over_https()
                 .then(|| Connection::new(std::io::empty()));
         }
         self.connect().ok()
+    }
+
+    fn updates_shadow(&self) -> bool {
+        let target = format!("/api/v1/devices/{}/shadows/$classic", self.name);
+        let bearer = format!("Bearer {}", self.secret);
+        let mut headers = vec![("Content-Type", "application/merge-patch+json")];
+        if self.credential == C::Token {
+            headers.push(("Authorization", &bearer));
+        }
+        https(
+            self.server,
+            &self.tls,
+            ("PATCH", &target),
+            &headers,
+            r#"{"reported":{"on":true}}"#,
+        )
+        .is_some_and(|response| response.status < 300)
     }
 
     fn publishes_over_https(&self) -> bool {

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
 
 use super::Attributes;
-use crate::ids::Name;
+use crate::{device::UnattachedUse, ids::Name};
 
 /// The prefix of a hidden tag. User tags cannot contain control characters.
 const HIDDEN_PREFIX: char = '\u{1}';
@@ -53,6 +53,9 @@ impl Attributes {
         if self.maintenance {
             put("is", "maintenance", "");
         }
+        if let Some(used) = &self.unattached_use {
+            put("used", "unattached", used.as_str());
+        }
         if self.unversioned > 0 {
             put("count", "unversioned", &self.unversioned.to_string());
         }
@@ -77,6 +80,7 @@ impl Attributes {
             ("at", "description") => self.location.description = Some(value.to_owned()),
             ("at", "gps") => self.location.gps = Some(value.parse().ok()?),
             ("is", "maintenance") => self.maintenance = true,
+            ("used", "unattached") => self.unattached_use = Some(UnattachedUse::by(value)),
             ("count", "unversioned") => self.unversioned = value.parse().ok()?,
             ("issued", version) => {
                 let mark = u32::from_str_radix(value, 16).ok()?;

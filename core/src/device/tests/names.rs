@@ -159,7 +159,23 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
     let unattached = |principal| aws(Kind::Device, IdClaim::Policy, principal);
     let device = || aws(Kind::Device, of("camera-1"), "a");
     let assigned = || aws(Kind::Device, IdClaim::Assigned, "a");
+    let successor = |predecessor: &str| {
+        let device = crate::ids::DeviceId::parse("door").expect("a device ID");
+        aws(
+            Kind::App,
+            IdClaim::Successor {
+                device,
+                predecessor: predecessor.into(),
+            },
+            "b",
+        )
+    };
     for (holder, newcomer, expected) in [
+        (plain_app("a"), successor("a"), Resumed),
+        (plain_app("c"), successor("a"), Refused),
+        (app("lamp", "a"), successor("a"), Refused),
+        (successor("a"), app("door", "c"), Resumed),
+        (client("claim", "a"), unattached("b"), Refused),
         (app("door", "a"), app("door", "b"), Resumed),
         (app("door", "a"), app("lamp", "b"), Refused),
         (app("door", "a"), app("lamp", "a"), NewSession),

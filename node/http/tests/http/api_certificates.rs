@@ -1,9 +1,21 @@
 //! Tests of the certificate endpoints: register, list, count and revoke.
 
 use serde_json::{Value, json};
-use umbel_core::certificates::Month;
+use umbel_core::{
+    certificates::{Certificate, Month},
+    ids::Name,
+    policy::NO_PERMISSIONS_POLICY as NOTHING,
+    provisioning::EnrollmentAttributes,
+};
+use umbel_pki::{Signer, SigningRequest};
+use umbel_services::provisioning::enrolment::{
+    CertificateSource, EnrolmentCredential, EnrolmentRequest, enrol,
+};
 
-use crate::support::{Api, JSON};
+use crate::{
+    node::{NOW, device},
+    support::{Api, JSON},
+};
 
 const ALL: &str = "/api/v1/certificates";
 
@@ -216,11 +228,125 @@ async fn attached_policy_cannot_be_deleted() {
         assert!(problem["detail"].to_string().contains(&id));
     }
     let detached = api.send("DELETE", &attach, &[], "").await;
-    assert_eq!(detached.json()["policies"], json!([]));
+    assert_eq!(detached.json()["policies"], json!(["aws:no-permissions"]));
     assert_eq!(holders().await, Some(0));
     let tag = api.get(policy).await.header("etag").to_owned();
     let other = api.send("DELETE", policy, &[("if-match", "\"1\"")], "");
     other.await.assert_problem(412, "precondition-failed");
     let gone = api.send("DELETE", policy, &[("if-match", &tag)], "").await;
     assert_eq!(gone.status, 204, "{gone:?}");
+}
+
+#[tokio::test]
+async fn removing_the_last_allow_does_not_restore_the_default_policy() {
+    let api = Api::new().await;
+    for effect in ["Allow", "Deny"] {
+        let statement = json!({"Effect": effect, "Action": "iot:Connect", "Resource": "*"});
+        api.put_spec(
+            &format!("policies/{effect}"),
+            json!({"Version": "2012-10-17", "Statement": [statement]}),
+        )
+        .await;
+    }
+
+    let (id, _) = add(&api, "lamp").await;
+    for (method, policy, is_cut_off) in [
+        ("PUT", "Deny", false),
+        ("DELETE", "Deny", false),
+        ("PUT", "Allow", false),
+        ("PUT", "Deny", false),
+        ("DELETE", "Allow", true),
+        ("DELETE", "Deny", true),
+        ("PUT", "Deny", true),
+        ("DELETE", NOTHING, false),
+    ] {
+        let response = api
+            .send(method, &format!("{}/policies/{policy}", one(&id)), &[], "")
+            .await;
+        assert_eq!(response.status, 200, "{response:?}");
+        assert_eq!(
+            response.json()["policies"].to_string().contains(NOTHING),
+            is_cut_off,
+            "{method} {policy}"
+        );
+    }
+
+    api.put_spec("groups/parent", json!({"policies": ["Allow"]}))
+        .await;
+    for (spec, remaining) in [
+        (json!({"policies": ["Deny"]}), Value::Null),
+        (json!({"policies": ["Allow"]}), json!([NOTHING])),
+        (json!({"policies": ["Deny"]}), json!([NOTHING])),
+        (json!({"policies": ["device"]}), Value::Null),
+        (json!({"parent": "parent"}), json!([NOTHING])),
+    ] {
+        api.put_spec("groups/hall", spec.clone()).await;
+        assert_eq!(
+            api.put_spec("groups/hall", json!({})).await["policies"],
+            remaining,
+            "after {spec}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn nodes_read_the_placeholder_of_a_renewed_certificate() {
+    let api = Api::new().await;
+    let services = &api.node.services;
+    let ca = Signer::create("devices", NOW).unwrap();
+    api.put_spec(
+        "authorities/devices",
+        json!({"certificate": ca.certificate().pem, "key": ca.key()}),
+    )
+    .await;
+    let (old, _) = ca
+        .issue_unnamed(std::time::Duration::from_hours(1), NOW)
+        .unwrap();
+    let record = Certificate {
+        policies: vec![Name::parse(NOTHING).unwrap()],
+        ..services.certificates.read(&old.pem).unwrap()
+    };
+    services.certificates.register(record).await.unwrap();
+
+    let request = EnrolmentRequest {
+        device: device("lamp"),
+        paper: CertificateSource::New {
+            request: SigningRequest::from_certificate(&old.der).unwrap(),
+            authority: None,
+        },
+        said: EnrollmentAttributes::default(),
+        door: "est",
+    };
+    let credential = EnrolmentCredential::Renewal(device("lamp"), Some(old.der));
+    let renewed = Box::pin(enrol(services, &credential, request))
+        .await
+        .unwrap();
+
+    let id = umbel_pki::certificate_id(&renewed.certificate.der).to_string();
+    assert_eq!(
+        api.get(&one(&id)).await.json()["policies"],
+        json!([NOTHING])
+    );
+    assert!(services.catalog.read(umbel_core::catalog::may_attach));
+}
+
+#[tokio::test]
+async fn an_import_that_detaches_a_thing_allows_no_further_client_ids() {
+    let api = Api::new().await;
+    let services = &api.node.services;
+    api.node.add_device("lamp", "{}").await;
+    let pem = api.node.certificate("lamp");
+    let id = services.certificates.read(&pem).unwrap().id;
+    for (thing, is_any) in [
+        (None, true),
+        (Some("lamp"), false),
+        (None, false),
+        (None, false),
+    ] {
+        let item = json!({"certificate": {"pem": pem, "status": "ACTIVE", "thing": thing, "policies": []}});
+        let errors = umbel_services::import::store(services, vec![item], "test").await;
+        assert_eq!(errors.unwrap(), [None]);
+        let stored = services.certificates.get(id).await.unwrap().unwrap();
+        assert_eq!(stored.has_many_devices(), is_any);
+    }
 }

@@ -71,7 +71,7 @@ pub use self::freshness::CatalogLease;
 pub use admin::{ClientView, ConnectionView, Kick, PublishError, SubscriptionView};
 pub use config::Config;
 pub use connections::OpenConnection;
-pub(crate) use connections::{CLIENT_ID_IN_USE, Connections, FilterResults, Retrying};
+pub(crate) use connections::{CLIENT_ID_IN_USE, Connections, FilterResults, Membership, Retrying};
 pub(crate) use delivery::{Delivery as Queued, packet_id};
 pub use fleet::{ActivityHook, ConnectionEnd, FleetError, FleetPort, Opened, SessionLookup};
 pub(crate) use mailbox::{Eviction, Inbound, Mailbox, Options, State};

@@ -2,19 +2,27 @@
 
 use std::sync::Arc;
 
-use umbel_core::{policy::Compiled, time::Timestamp};
+use umbel_core::{
+    policy::Compiled,
+    time::{Tick, Timestamp},
+};
 
 use super::Session;
-use crate::broker::OpenConnection;
+use crate::broker::{Membership, OpenConnection};
+
+/// The expiry of credentials that do not expire. An `Option` would enlarge each connection's task.
+pub(super) const NEVER: Tick = Tick::from_millis(u64::MAX);
 
 impl Session {
+    /// See [`Broker::invalidate`](crate::broker::Broker::invalidate).
+    pub(crate) fn set_dependencies(&mut self, dependencies: Vec<u64>) {
+        self.membership = (!dependencies.is_empty())
+            .then(|| Box::new(self.broker.cohorts.join(&self.mailbox, dependencies)));
+    }
+
     /// Returns `None` after a takeover.
     pub(crate) fn open_connection(&self) -> Option<OpenConnection> {
         OpenConnection::of(&self.mailbox).filter(|connection| connection.epoch == self.epoch)
-    }
-
-    pub(crate) fn policy(&self) -> &Compiled {
-        &self.policy
     }
 
     /// Replaces the policy. Subscriptions stay, but denied messages are not delivered.
@@ -30,7 +38,7 @@ impl Session {
     pub(crate) fn expire_by(&mut self, until: Timestamp) {
         let clock = &self.broker.common.clock;
         let until = clock.tick() + until.since(clock.wall());
-        self.until = Some(self.until.map_or(until, |before| before.min(until)));
+        self.until = self.until.min(until);
     }
 
     /// Requests reauthorization on the next poll.
@@ -38,8 +46,9 @@ impl Session {
         self.mailbox.request_reauthorization();
     }
 
-    /// Returns and clears the reauthorization request.
+    /// Returns and clears the reauthorization request. Only [`Self::set_dependencies`] clears an invalidation.
     pub(crate) fn take_reauthorization_request(&self) -> bool {
         self.mailbox.take_reauthorization_request()
+            || self.membership.as_deref().is_some_and(Membership::is_stale)
     }
 }

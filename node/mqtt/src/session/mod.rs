@@ -87,7 +87,8 @@ pub struct Session {
     /// Session expiry from CONNECT. If it is zero, DISCONNECT must not extend it.
     expiry: u32,
     /// Expiry time of the client's credentials.
-    until: Option<Tick>,
+    until: Tick,
+    membership: Option<Box<crate::broker::Membership>>,
     farewell: DisconnectOptions,
     is_closed: bool,
     /// The client's record already has the reason for the disconnect.
@@ -141,7 +142,8 @@ impl Session {
             aliases: None,
             alias_max: parts.alias_max,
             expiry: parts.expiry,
-            until: parts.until,
+            until: parts.until.unwrap_or(authorization::NEVER),
+            membership: None,
             farewell: DisconnectOptions::default(),
             is_closed: false,
             is_explained: false,
@@ -157,8 +159,8 @@ impl Session {
     }
 
     /// Returns the expiry time of the client's credentials.
-    pub const fn authorized_until(&self) -> Option<Tick> {
-        self.until
+    pub fn authorized_until(&self) -> Option<Tick> {
+        (self.until != authorization::NEVER).then_some(self.until)
     }
 
     /// Records activity that does not go through [`Self::handle`].

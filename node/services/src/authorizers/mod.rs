@@ -27,12 +27,14 @@ use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     authorizers::{Authorizer, Decision, Dialect},
     catalog::{self, Catalog, Change, ChangeError, Kind, Resource},
+    cluster::Release,
     ids::Name,
     json::truncate_for_display,
     policy::Policy,
     time::Timestamp,
 };
 use umbel_mqtt::{authenticate::AuthError, broker::Broker};
+use umbel_storage::Nodes;
 
 pub(crate) use self::attempt::Attempt;
 use self::{
@@ -176,6 +178,7 @@ pub struct Authorizers {
     cache: Mutex<DecisionCache>,
     leases: Mutex<BTreeMap<LeaseKey, Lease>>,
     store: OnceLock<Arc<CatalogStore>>,
+    nodes: OnceLock<Arc<dyn Nodes>>,
     clock: Arc<dyn Clock>,
 }
 
@@ -186,12 +189,13 @@ impl Authorizers {
             cache: Mutex::default(),
             leases: Mutex::default(),
             store: OnceLock::new(),
+            nodes: OnceLock::new(),
             clock,
         }
     }
 
-    /// Returns `true` if an authorizer changed. Its clients must then authenticate again.
-    pub(crate) fn apply_catalog(&self, catalog: &Catalog) -> bool {
+    /// Returns the changed and deleted authorizers. Their clients must authenticate again.
+    pub(crate) fn apply_catalog(&self, catalog: &Catalog) -> Vec<Name> {
         let mut entries = self.entries.write();
         let mut before = std::mem::take(&mut *entries);
         for (name, resource) in catalog.list(Kind::Authorizer, None) {
@@ -227,7 +231,7 @@ impl Authorizers {
                 });
             entries.insert(name.clone(), entry);
         }
-        !before.is_empty()
+        before.into_keys().collect()
     }
 
     /// Returns an enabled authorizer.
@@ -294,6 +298,7 @@ impl Authorizers {
         if let Some(own) = default.and_then(|name| entries.get(name))
             && !own.is_aws()
             && !entry.definition.is_on_all_listeners
+            && !self.has_node_of_0_3()
         {
             return Err(format!(
                 "the listener uses the authorizer `{}`; to accept `{chosen}` too, set its `all_listeners`",
@@ -301,6 +306,13 @@ impl Authorizers {
             ));
         }
         Ok(entry)
+    }
+
+    /// Such a node accepts every `aws` authorizer, and `all_listeners` cannot be stored yet.
+    fn has_node_of_0_3(&self) -> bool {
+        self.nodes
+            .get()
+            .is_some_and(|nodes| nodes.oldest_release() == Release::V0_3)
     }
 
     async fn decide(&self, entry: &Entry, attempt: &Attempt, purpose: Purpose) -> Outcome {
@@ -370,9 +382,14 @@ impl Authorizers {
         let renewed = self.refresh(is_connected).await;
         let principals: BTreeSet<_> = renewed.into_iter().map(|key| key.principal).collect();
         for principal in principals {
-            broker.reauthorize_principal(&principal);
+            broker.reauthorize_principal(&principal).await;
         }
     }
+}
+
+/// Returns the name of the authorizer that accepted a principal.
+pub(crate) fn name_in(principal: &str) -> Option<&str> {
+    Some(principal.strip_prefix(PRINCIPAL_PREFIX)?.split_once('/')?.0)
 }
 
 /// Starts the task that frees expired decisions and refreshes those of open connections.
@@ -393,9 +410,11 @@ pub fn start(services: &Services) -> TaskHandle {
         CACHE_EVICTIONS,
         "Decisions evicted from the full authorizer cache before they expired"
     );
-    services
-        .identity
-        .authorizers()
+    let authorizers = services.identity.authorizers();
+    authorizers
+        .nodes
+        .get_or_init(|| Arc::clone(&services.cluster.0.nodes));
+    authorizers
         .store
         .get_or_init(|| Arc::clone(&services.catalog.store));
     let state = (Arc::clone(&services.identity), Arc::clone(&services.broker));

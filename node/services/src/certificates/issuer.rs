@@ -185,11 +185,12 @@ impl CertificateIssuer {
         if !self.router.has_certificates() {
             return Ok(());
         }
-        let replaced = match &order.replaces {
-            Some(shown) if !self.is_shared(shown) => {
-                Some(self.predecessor_record(shown, order).await?)
-            },
-            Some(_) | None => None,
+        let shown = order.replaces.as_ref();
+        let retired = shown.filter(|shown| !self.is_shared(shown));
+        let replaced = match (retired, shown) {
+            (Some(own), _) => Some(self.predecessor_record(own, order).await?),
+            (None, Some(shared)) => self.router.certificate(&certificate_id(shared)).await?,
+            (None, None) => None,
         };
         let signer = std::slice::from_ref(&issued.issuer);
         let row = parse_certificate_record(&issued.certificate.der, signer)
@@ -197,7 +198,7 @@ impl CertificateIssuer {
         let row = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: order.door.to_owned(),
-            replaces: replaced.as_ref().map(|replaced| replaced.id),
+            replaces: retired.map(certificate_id),
             client_ids: replaced
                 .as_ref()
                 .map(|old| old.client_ids)

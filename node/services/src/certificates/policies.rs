@@ -45,8 +45,9 @@ pub async fn attach(
     by: &str,
 ) -> Result<PolicyUpdate, Refused> {
     mark_attached(services, policy, by).await?;
+    let keeps_placeholder = is_deny_only(services, policy);
     let with = |policies: &mut Vec<Name>| {
-        policies.retain(|one| one.as_str() != NO_PERMISSIONS_POLICY);
+        policies.retain(|one| keeps_placeholder || one.as_str() != NO_PERMISSIONS_POLICY);
         if !policies.contains(policy) {
             policies.push(policy.clone());
         }
@@ -78,28 +79,45 @@ pub async fn detach_without_default(
     let names_device =
         certificate.common_name.is_empty() || DeviceId::parse(&certificate.common_name).is_ok();
     if names_device && certificate.policies.contains(policy) {
-        let document = r#"{"Version":"2012-10-17","Statement":[]}"#.to_owned();
-        match revise(
-            services,
-            &placeholder,
-            (Verb::Create(document), Conditions::default()),
-            by,
-        )
-        .await
-        {
-            Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
-            Err(refused) => return Err(refused.into()),
-        }
-        mark_attached(services, &placeholder, by).await?;
+        ensure_placeholder(services, by).await?;
     }
     change(services, certificate.id, |policies| {
-        let had_any = !policies.is_empty();
+        let was_attached = policies.contains(policy);
         policies.retain(|one| one != policy);
-        if had_any && policies.is_empty() {
+        if was_attached && policies.iter().all(|one| is_deny_only(services, one)) {
             policies.push(placeholder.clone());
         }
     })
     .await
+}
+
+/// Whether the default policy may apply after this one is detached.
+pub fn may_restore_default(services: &Services, certificate: &Certificate, policy: &Name) -> bool {
+    policy.as_str() == NO_PERMISSIONS_POLICY
+        || !certificate.is_aws_style()
+            && (policy.as_str() == DEFAULT_DEVICE_POLICY || is_deny_only(services, policy))
+}
+
+fn is_deny_only(services: &Services, policy: &Name) -> bool {
+    services
+        .catalog
+        .read(|catalog| catalog.is_deny_only(policy))
+}
+
+/// Stores the placeholder policy and marks it as attached.
+pub(crate) async fn ensure_placeholder(
+    services: &Services,
+    by: &str,
+) -> Result<(), catalog::Refused> {
+    let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
+    let document = r#"{"Version":"2012-10-17","Statement":[]}"#.to_owned();
+    let create = (Verb::Create(document), Conditions::default());
+    match revise(services, &placeholder, create, by).await {
+        Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {
+            mark_attached(services, &placeholder, by).await
+        },
+        Err(refused) => Err(refused),
+    }
 }
 
 /// Detaches a policy from a certificate. Without policies, it has the default device policy. Idempotent.
@@ -148,9 +166,15 @@ pub(crate) async fn mark_attached(
     by: &str,
 ) -> Result<(), catalog::Refused> {
     let verb = Verb::Revise(PolicyOperation::Attach);
-    revise(services, policy, (verb, Conditions::default()), by)
-        .await
-        .map(drop)
+    match revise(services, policy, (verb, Conditions::default()), by).await {
+        // The default device policy applies even if it is not in the catalog.
+        Err(catalog::Refused::Rejected(ChangeError::NotFound(..)))
+            if policy.as_str() == DEFAULT_DEVICE_POLICY =>
+        {
+            Ok(())
+        },
+        marked => marked.map(drop),
+    }
 }
 
 /// Changes a policy and returns its new revision.

@@ -36,7 +36,7 @@ impl ClusterService {
         }
         let id = attachment.id.to_string();
         access.apply_attachment(attachment);
-        self.0.broker.reauthorize_principal(&id);
+        self.0.broker.reauthorize_principal(&id).await;
     }
 
     /// Notifies all nodes, including this one. On return, the reachable nodes have reauthorized.

@@ -75,12 +75,12 @@ struct Enforcer {
 
 impl Enforcer {
     /// Returns the number of closed connections.
-    fn enforce(&self, update: &RevocationUpdate) -> usize {
+    async fn enforce(&self, update: &RevocationUpdate) -> usize {
         match update {
             RevocationUpdate::Refuse { id, .. }
                 if self.revocations.read(|revoked| revoked.contains(id)) =>
             {
-                self.broker.disconnect_principal(&id.to_string())
+                self.broker.disconnect_principal(&id.to_string()).await
             },
             RevocationUpdate::RefuseDevice { device, .. } => {
                 // A ban depends on the certificate's issue time, which only the connection knows.
@@ -108,7 +108,11 @@ impl Enforcer {
         gauge!(REVOKED_CERTIFICATES).set(certificates as f64);
         self.access.count_change();
         let ended = if let Some(updates) = updates {
-            Ok(updates.iter().map(|update| self.enforce(update)).sum())
+            let mut ended = 0;
+            for update in &updates {
+                ended += self.enforce(update).await;
+            }
+            Ok(ended)
         } else {
             (self.reauthorize)();
             let (access, broker) = (Arc::clone(&self.access), Arc::clone(&self.broker));

@@ -22,9 +22,13 @@ pub(super) fn spawn_eviction(
 ) -> TaskHandle {
     let (broker, access) = (Arc::clone(&service.cluster.0.broker), Arc::clone(access));
     let task = Task::new("policy_cache_eviction").every(EVICTION_INTERVAL);
-    task.spawn_fn(move || {
-        access.evict_unused(&broker);
-        Next::Scheduled
+    task.spawn((access, broker), |state| {
+        let (access, broker) = state.clone();
+        Box::pin(async move {
+            // The sweep visits every connection.
+            tokio::task::spawn_blocking(move || access.evict_unused(&broker)).await?;
+            Ok(Next::Scheduled)
+        })
     })
 }
 

@@ -49,6 +49,10 @@ impl Authenticator for AccessControl {
         Box::pin(self.assign_profile(device, &profile.name, profile.is_sure))
     }
 
+    fn dependencies(&self, known: ConnectedClient<'_>) -> Vec<u64> {
+        self.dependencies_of(known)
+    }
+
     fn expires_at(&self, known: ConnectedClient<'_>) -> Option<Timestamp> {
         self.token_expiry(super::signed::token_of(known)?.0)
     }

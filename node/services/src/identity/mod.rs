@@ -7,7 +7,7 @@
 //! * The certificate expires: [`Identity::until`] closes the MQTT connection, and the next HTTPS
 //!   request is rejected.
 //! * The certificate is [`revoked`]: its connections close immediately.
-//! * Its CA is no longer trusted: MQTT connections are reauthorized after each reload, and requests
+//! * Its CA is no longer trusted: its MQTT connections are reauthorized, and requests
 //!   are always checked.
 //! * The device is deleted, changes its groups, or is detached from the certificate: see [`recheck`].
 //! * A policy is attached or detached: nodes notify each other and reauthorize the certificate's
@@ -24,6 +24,7 @@ mod authenticator;
 mod ca_scope;
 mod callers;
 mod claim;
+mod dependencies;
 mod external;
 mod first_use;
 mod groups;
@@ -54,7 +55,7 @@ use rustls::pki_types::CertificateDer;
 use umbel_actors::{AccessChange, ports::Clock};
 use umbel_cluster::meta::Freshness;
 use umbel_core::{
-    catalog::Catalog,
+    catalog::{self, Catalog},
     device::{Admission, ClientIdProof, Kind, ListenerProofs},
     ids::ClientId,
 };
@@ -63,6 +64,7 @@ use umbel_pki::CertificateIdentity;
 
 use self::{
     attached_policies::AttachedPolicyCache,
+    dependencies::Dependency,
     first_use::FirstUses,
     groups::MembershipCache,
     permissions::{Authenticated, Credential},
@@ -175,20 +177,27 @@ impl AccessControl {
         }
     }
 
-    /// Applies the catalog's policies, profiles and users. Returns `true` if all open connections must
-    /// be reauthorized. [`Self::apply_account_changes`] handles changes of single accounts.
-    pub fn apply_catalog(&self, catalog: &Catalog) -> bool {
+    /// Applies the catalog's policies, profiles and users. [`Self::apply_changes`] then updates the open connections.
+    pub fn apply_catalog(&self, catalog: &Catalog) {
+        let invalidations = self.authorities.invalidations();
         let had_group_policies = self.policies.has_group_policies();
-        let have_policies_changed = self.policies.apply_catalog(catalog);
+        self.policies.apply_catalog(catalog, invalidations);
         if !self.policies.has_group_policies() {
             self.members.clear();
         } else if !had_group_policies {
             // The open connections have not read their groups.
             self.receive_change(AccessChange::All);
         }
-        have_policies_changed
-            | self.profiles.apply_catalog(catalog)
-            | self.authorizers.apply_catalog(catalog)
+
+        if self.profiles.apply_catalog(catalog) {
+            invalidations.add(Dependency::Profiles);
+        }
+        for name in self.authorizers.apply_catalog(catalog) {
+            invalidations.add(Dependency::Resource(
+                catalog::Kind::Authorizer,
+                name.as_str(),
+            ));
+        }
     }
 
     async fn authenticate(&self, shown: Credentials<'_>) -> Result<Identity, AuthError> {

@@ -15,7 +15,10 @@ use umbel_core::{
     users::{Token, User},
 };
 
-use super::settings::{IdentitySettings, UserPolicy};
+use super::{
+    dependencies::{Dependency, Invalidations},
+    settings::{IdentitySettings, UserPolicy},
+};
 
 /// Name of the catalog policy for apps without a policy of their own.
 const DEFAULT_APP_POLICY: &str = "app";
@@ -210,11 +213,62 @@ impl PolicyResolver {
         })
     }
 
-    /// Applies the catalog. Returns `true` if the change can affect any connection, not only those of single accounts.
-    pub(super) fn apply_catalog(&self, catalog: &Catalog) -> bool {
+    pub(super) fn device_dependencies(
+        &self,
+        attached: &[Name],
+        groups: &[Name],
+        add: &mut impl FnMut(Dependency<'_>),
+    ) {
+        for group in groups {
+            add(Dependency::Resource(Kind::Group, group.as_str()));
+        }
+
+        let catalogued = self.catalogued.read();
+        let inherited = groups
+            .iter()
+            .filter_map(|group| catalogued.of_groups.get(group));
+        let mut policies = inherited.flatten().chain(attached).peekable();
+        add(match policies.peek() {
+            Some(_) => Dependency::Attachments,
+            None => Dependency::Resource(Kind::Policy, DEFAULT_DEVICE_POLICY),
+        });
+        for policy in policies {
+            add(Dependency::Resource(Kind::Policy, policy.as_str()));
+        }
+    }
+
+    pub(super) fn account_dependencies(&self, user: &str, add: &mut impl FnMut(Dependency<'_>)) {
+        match self.users.get(user).map(|(_, policy)| policy) {
+            Some(UserPolicy::File(_)) => {},
+            Some(UserPolicy::Named(name)) => add(Dependency::Resource(Kind::Policy, name.as_str())),
+            Some(UserPolicy::AppDefault) => {
+                add(Dependency::Resource(Kind::Policy, DEFAULT_APP_POLICY));
+            },
+            None => {
+                if let Ok(user) = Name::parse(user) {
+                    self.catalogued.read().user_dependencies(&user, add);
+                }
+            },
+        }
+    }
+
+    pub(super) fn token_dependencies(&self, name: &str, add: &mut impl FnMut(Dependency<'_>)) {
+        let catalogued = self.catalogued.read();
+        let token = Name::parse(name)
+            .ok()
+            .and_then(|name| Token::from_resource(catalogued.source.get(Kind::Token, &name)?));
+        if let Some(token) = token {
+            catalogued.user_dependencies(&token.user, add);
+            for role in &token.roles {
+                add(Dependency::Resource(Kind::Role, role.as_str()));
+            }
+        }
+    }
+
+    pub(super) fn apply_catalog(&self, catalog: &Catalog, invalidations: &Invalidations) {
         let before = Arc::clone(&self.catalogued.read());
         let Some(adopted) = before.updated(catalog).map(Arc::new) else {
-            return false;
+            return;
         };
         *self.catalogued.write() = Arc::clone(&adopted);
 
@@ -243,11 +297,8 @@ impl PolicyResolver {
                 .or_default();
         }
 
-        let has_groups = !before.of_groups.is_empty() || !adopted.of_groups.is_empty();
-        before.attachable.is_some() != adopted.attachable.is_some()
-            || !changed(Kind::Policy).is_empty()
-            || !changed(Kind::Role).is_empty()
-            || has_groups && !changed(Kind::Group).is_empty()
+        drop(accounts);
+        adopted.invalidate_since(&before, invalidations);
     }
 
     pub(super) fn take_account_changes(&self) -> BTreeMap<String, bool> {
@@ -256,6 +307,39 @@ impl PolicyResolver {
 }
 
 impl CatalogPolicies {
+    fn user_dependencies(&self, user: &Name, add: &mut impl FnMut(Dependency<'_>)) {
+        let Some(user) = self.source.get(Kind::User, user) else {
+            return;
+        };
+        for name in &User::from_resource(user).roles {
+            add(Dependency::Resource(Kind::Role, name.as_str()));
+            if let Some(role) = self.source.get(Kind::Role, name)
+                && let Some(policy) = policy_of_role(role)
+            {
+                add(Dependency::Resource(Kind::Policy, policy.as_str()));
+            }
+        }
+    }
+
+    fn invalidate_since(&self, before: &Self, invalidations: &Invalidations) {
+        for kind in [Kind::Policy, Kind::Role] {
+            for name in self.source.changed_since(&before.source, kind) {
+                // Attaching a policy changes its resource, but not its document.
+                let [old, new] =
+                    [before, self].map(|one| Some(kind.redact(&one.source.get(kind, &name)?.spec)));
+                if old != new {
+                    invalidations.add(Dependency::Resource(kind, name.as_str()));
+                }
+            }
+        }
+        for group in self.of_groups.changed_since(&before.of_groups) {
+            invalidations.add(Dependency::Resource(Kind::Group, group.as_str()));
+        }
+        if self.attachable.is_some() != before.attachable.is_some() {
+            invalidations.add(Dependency::Attachments);
+        }
+    }
+
     /// The state for a later catalog, or `None` if nothing differs. Reads only the resources that changed.
     fn updated(&self, catalog: &Catalog) -> Option<Self> {
         let changed = |kind| catalog.changed_since(&self.source, kind);
@@ -436,8 +520,30 @@ mod tests {
             r#"{"roles":["viewer"]}"#,
             6,
         );
-        assert!(rules.apply_catalog(&catalog));
-        assert!(!rules.apply_catalog(&catalog), "nothing is new");
+        let affects_anna = |catalog: &Catalog| {
+            let mut keys = BTreeSet::new();
+            rules.account_dependencies("anna", &mut |dependency| {
+                keys.insert(dependency.key());
+            });
+            let invalidations = Invalidations::default();
+            rules.apply_catalog(catalog, &invalidations);
+            !invalidations.take().is_disjoint(&keys)
+        };
+        affects_anna(&catalog);
+        for (kind, name, spec, is_used) in [
+            (Kind::Policy, "c", allowing("c"), false),
+            (Kind::Policy, "b", allowing("b*"), true),
+            (Kind::Role, "c", "{}".to_owned(), false),
+            (
+                Kind::Role,
+                "a",
+                r#"{"description":"","policy":"a"}"#.to_owned(),
+                true,
+            ),
+        ] {
+            put(&mut catalog, kind, name, &spec, 7);
+            assert_eq!(affects_anna(&catalog), is_used, "{kind} {name}");
+        }
         let anna = rules.account("anna").unwrap().policy.unwrap();
         let may = ["a", "b", "c"].map(|topic| may(&anna, topic));
         assert_eq!(may, [true, true, false]);
@@ -446,8 +552,8 @@ mod tests {
         put(&mut catalog, Kind::User, "anna", r#"{"disabled":true}"#, 7);
         rules.take_account_changes();
         assert!(
-            !rules.apply_catalog(&catalog),
-            "other clients are not affected"
+            !affects_anna(&catalog),
+            "her principal finds her connections"
         );
         assert_eq!(
             rules.take_account_changes(),
@@ -471,7 +577,7 @@ mod tests {
             put(&mut catalog, Kind::Policy, name, &allowing(name), revision);
         }
         put(&mut catalog, Kind::User, "own", r#"{"roles":["admin"]}"#, 4);
-        rules.apply_catalog(&catalog);
+        rules.apply_catalog(&catalog, &Invalidations::default());
         let may_of = |rules: &PolicyResolver, user: &str, topic| {
             may(&rules.account(user).unwrap().policy.unwrap(), topic)
         };

@@ -12,7 +12,7 @@ use std::{
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::{task::yield_now, time::timeout};
 use umbel_actors::{
     AccessChange, AccessChanges, Refused,
     tasks::{Next, Task, TaskHandle, TaskResult},
@@ -70,8 +70,9 @@ impl NodeRpc for Recheck {
 }
 
 /// Announces and applies changed records, until the handles are dropped.
-pub fn start_rechecks(cluster: &ClusterService) -> [TaskHandle; 3] {
+pub fn start_rechecks(cluster: &ClusterService) -> [TaskHandle; 4] {
     [
+        super::dependencies::start(cluster),
         Task::new("access_announcement")
             .on(cluster.0.fleet.access_changes().trigger())
             .spawn((cluster.clone(), BTreeMap::new()), |(cluster, unsent)| {
@@ -150,6 +151,7 @@ async fn recheck_backlog(cluster: &ClusterService) -> TaskResult {
         result = recheck_batch(cluster, batch.to_vec(), Duration::MAX)
             .await
             .and(result);
+        yield_now().await;
     }
     result
 }
@@ -184,11 +186,13 @@ async fn recheck(cluster: &ClusterService, change: &AccessChange) -> Result<(), 
         AccessChange::Device(device) => recheck_device(cluster, device, false).await,
         AccessChange::DeviceDeleted(device) => recheck_device(cluster, device, true).await,
         AccessChange::All => {
-            let mut all = Vec::new();
-            cluster.0.broker.for_each_connection(|connection| {
-                all.extend(records_of(&connection.principal, connection.device));
-            });
-            cluster.0.access.rechecks.backlog.lock().extend(all);
+            let backlog = &cluster.0.access.rechecks.backlog;
+            let enqueue = |connection: OpenConnection| {
+                backlog
+                    .lock()
+                    .extend(records_of(&connection.principal, connection.device));
+            };
+            cluster.0.broker.visit_connections(enqueue).await;
             Ok(())
         },
     }

@@ -242,14 +242,20 @@ impl AccessControl {
         device: &DeviceId,
         principal: &str,
     ) -> Result<bool, Refused> {
-        let record = self.registry()?.device(device).await?;
-        let session = record.as_ref().and_then(|record| record.session.as_ref());
+        let record = self.registry()?.client(&device.clone().into()).await?;
+        let session = record
+            .as_ref()
+            .filter(|record| record.kind == Kind::Device)
+            .and_then(|record| record.session.as_ref());
         Ok(session.is_some_and(|session| {
             session.link == Link::Up
                 && match IdClaim::of(&session.listener) {
                     IdClaim::Assigned => false,
                     IdClaim::Listener => session.principal != principal,
-                    IdClaim::Device(_) | IdClaim::Policy | IdClaim::Authorizer => true,
+                    IdClaim::Device(_)
+                    | IdClaim::Successor { .. }
+                    | IdClaim::Policy
+                    | IdClaim::Authorizer => true,
                 }
         }))
     }
@@ -271,6 +277,18 @@ impl AccessControl {
                 .device_by_client_id(&authenticated.client, &valid.bearer, shown)
                 .await?;
             claim = IdClaim::Policy;
+        } else if let Some(device) = &authenticated.device
+            && !shown.is_assigned
+            && device.as_str() != authenticated.client.as_str()
+            && let Some(predecessor) = self
+                .predecessor(&authenticated.client, device)
+                .await
+                .map_err(busy)?
+        {
+            claim = IdClaim::Successor {
+                device: device.clone(),
+                predecessor,
+            };
         }
         let identity = Identity {
             until: Some(valid.until),
@@ -281,7 +299,27 @@ impl AccessControl {
         self.with_variables(identity, shown).await
     }
 
-    /// Returns the existing device that a certificate without an attachment connects as. A device of a profile, or with a certificate
+    /// Returns the certificate of `device` that holds a session of release 0.3. Such a session does not name its device.
+    async fn predecessor(
+        &self,
+        client: &ClientId,
+        device: &DeviceId,
+    ) -> Result<Option<Box<str>>, Refused> {
+        let registry = self.registry()?;
+        let holder = registry.client(client).await?.and_then(|record| {
+            let session = record.session.as_ref()?;
+            let id = session.principal.parse::<CertificateId>().ok()?;
+            (IdClaim::of(&session.listener) == IdClaim::Listener).then_some(id)
+        });
+        let Some(holder) = holder else {
+            return Ok(None);
+        };
+        let record = registry.certificate(&holder).await?;
+        let is_sibling = record.is_some_and(|record| record.device_for(client) == Some(device));
+        Ok(is_sibling.then(|| holder.to_string().into()))
+    }
+
+    /// Returns the existing device that a certificate without an attachment connects as. A device of a profile, or with a credential
     /// of another style, keeps its ID even while it has no session.
     async fn device_by_client_id(
         &self,
@@ -294,12 +332,15 @@ impl AccessControl {
             return Ok(None);
         };
         self.check_revoked(client, &device, bearer, shown.certificates)?;
-        let Some(record) = registry.device(&device).await.map_err(busy)? else {
+        let record = registry.client(client).await.map_err(busy)?;
+        let Some(record) = record.filter(|record| record.kind == Kind::Device) else {
             return Ok(None);
         };
         let certificates = registry.certificates_of(&device).await.map_err(busy)?;
+        let has_used_others =
+            record.version_number.is_some() && record.attributes.unattached_use.is_none();
         if record.attributes.free.contains_key(PROFILE_ATTRIBUTE)
-            || !record.listed && certificates.is_empty()
+            || (!record.listed || has_used_others) && certificates.is_empty()
             || !certificates.iter().all(Certificate::is_aws_style)
         {
             let why = format!(

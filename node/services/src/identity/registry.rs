@@ -7,7 +7,7 @@ use umbel_actors::{FleetRouter, Refused, ports::BoxFuture};
 use umbel_core::{
     certificates::{Certificate, CertificateId, Status},
     device::{Attributes, DeviceRecord},
-    ids::DeviceId,
+    ids::{ClientId, DeviceId},
     profiles::Profile,
 };
 use umbel_pki::CertificateIdentity;
@@ -26,9 +26,10 @@ pub trait Registry: Send + Sync {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    fn device<'a>(
+    /// Returns the record of a device or an app.
+    fn client<'a>(
         &'a self,
-        _device: &'a DeviceId,
+        _client: &'a ClientId,
     ) -> BoxFuture<'a, Result<Option<Arc<DeviceRecord>>, Refused>> {
         Box::pin(std::future::ready(Ok(None)))
     }
@@ -66,13 +67,13 @@ pub trait Registry: Send + Sync {
 
 /// Fails with `Refused::Stopping` once the router is dropped.
 impl Registry for Weak<FleetRouter> {
-    fn device<'a>(
+    fn client<'a>(
         &'a self,
-        device: &'a DeviceId,
+        client: &'a ClientId,
     ) -> BoxFuture<'a, Result<Option<Arc<DeviceRecord>>, Refused>> {
         Box::pin(async move {
             let router = self.upgrade().ok_or(Refused::Stopping)?;
-            Ok(router.device(device).await?.map(|view| view.record))
+            Ok(router.client(client).await?.map(|view| view.record))
         })
     }
 

@@ -10,10 +10,7 @@ use umbel_core::{
     ids::{ClientId, DeviceId},
     time::Timestamp,
 };
-use umbel_mqtt::{
-    authenticate::AuthError,
-    broker::{Broker, CatalogLease},
-};
+use umbel_mqtt::{authenticate::AuthError, broker::CatalogLease};
 use umbel_pki::{CertificateIdentity, ValidityPeriod};
 
 use super::{AccessControl, denied};
@@ -52,21 +49,6 @@ impl AccessControl {
         match self.freshness.get() {
             Some(freshness) => freshness.confirm().await,
             None => true,
-        }
-    }
-
-    /// Applies the changes of users and tokens since the last call to their connections.
-    pub fn apply_account_changes(&self, broker: &Broker) {
-        let changes = self.policies.take_account_changes();
-        if !changes.is_empty() {
-            self.count_change();
-        }
-        for (principal, is_password_replaced) in changes {
-            if is_password_replaced {
-                broker.disconnect_principal(&principal);
-            } else {
-                broker.reauthorize_principal(&principal);
-            }
         }
     }
 

@@ -11,7 +11,10 @@ use tempfile::TempDir;
 use umbel_actors::{Refused, ports::BoxFuture};
 use umbel_core::{
     catalog::{self, Change, Conditions, Decision, Verb, decide},
-    certificates::{Certificate, CertificateId, RevocationUpdate, Revocations, Status},
+    certificates::{
+        Certificate, CertificateId, ClientIdScope, RevocationUpdate, Revocations, Status,
+    },
+    device::DeviceRecord,
     ids::{DeviceId, Name},
     policy::{Context, Policy, PolicyOperation},
     time::{Tick, Timestamp},
@@ -34,6 +37,7 @@ fn settings(admission: Admission) -> IdentitySettings {
     let listeners = [
         ("own", AuthMethod::Certificate, None),
         ("fleet", AuthMethod::SharedCertificate, Some("cameras")),
+        ("aws", AuthMethod::RegisteredCertificate, None),
         ("claimed", AuthMethod::ClientId, None),
         ("anybody", AuthMethod::Anonymous, None),
     ];
@@ -519,4 +523,88 @@ fn source(chain: &Chain) -> Source<'_> {
         address: [127, 0, 0, 1].into(),
         chain,
     }
+}
+
+#[tokio::test]
+async fn a_connection_depends_only_on_its_own_policy_and_ca() {
+    let fixture = Fixture::new(Admission::Open);
+    let access = &fixture.access;
+    let chain = fixture.issue("lamp", NOW);
+    let identity = fixture.connect("own", "lamp", &chain).await.unwrap();
+    let dependencies = access.dependencies(ConnectedClient {
+        device: identity.device.as_ref(),
+        is_attached: false,
+        address: LOOPBACK,
+        policy: &identity.policy,
+        listener: &ListenerId::new("own"),
+        certificates: Some(&chain),
+        client: &identity.client,
+        principal: &identity.principal,
+    });
+    let is_affected = || {
+        let changed = access.authorities.invalidations().take();
+        dependencies.iter().any(|key| changed.contains(key))
+    };
+    assert!(is_affected(), "its CA is new");
+
+    for (policy, is_attached, expected) in [
+        ("unused", true, false),
+        ("device", false, true),
+        ("device", true, false),
+    ] {
+        access.apply_catalog(&policies(&[policy], is_attached));
+        assert_eq!(is_affected(), expected, "{policy} {is_attached}");
+    }
+
+    let other = umbel_pki::Signer::create("other", NOW).unwrap();
+    let mut cas = access.authorities.device_cas();
+    cas.push(CertificateDer::from_pem_slice(other.certificate().pem.as_bytes()).unwrap());
+    access.authorities.replace(&cas, &[]).unwrap();
+    assert!(!is_affected());
+    access.authorities.replace(&[], &cas).unwrap();
+    assert!(is_affected());
+}
+
+/// Has certificates without things, and devices that never connected. Only the device `listed` is listed.
+struct UnattachedRegistry;
+
+impl Registry for UnattachedRegistry {
+    fn is_listed<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>> {
+        Box::pin(std::future::ready(Ok(device.as_str() == "listed")))
+    }
+
+    fn client<'a>(
+        &'a self,
+        client: &'a ClientId,
+    ) -> BoxFuture<'a, Result<Option<Arc<DeviceRecord>>, Refused>> {
+        let record = DeviceRecord {
+            listed: client.as_str() == "listed",
+            ..DeviceRecord::new(Kind::Device, NOW)
+        };
+        Box::pin(std::future::ready(Ok(Some(Arc::new(record)))))
+    }
+
+    fn certificate<'a>(
+        &'a self,
+        id: &'a CertificateId,
+    ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>> {
+        let record = Certificate {
+            origin: Certificate::IMPORTED.to_owned(),
+            client_ids: ClientIdScope::Any,
+            ..Certificate::from_id(*id, Status::Active)
+        };
+        Box::pin(std::future::ready(Ok(Some(record))))
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_without_a_thing_cannot_use_an_unlisted_device() {
+    let fixture = Fixture::new(Admission::Open);
+    fixture.access.set_registry(Arc::new(UnattachedRegistry));
+    let chain = fixture.issue("any", NOW);
+    assert_eq!(
+        fixture.connect("aws", "listed", &chain).await.unwrap().kind,
+        Kind::Device
+    );
+    assert!(refusal(fixture.connect("aws", "seen", &chain).await).contains("other credentials"));
 }

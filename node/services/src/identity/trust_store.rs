@@ -14,13 +14,18 @@ use rustls::{
 };
 use umbel_core::time::Timestamp;
 use umbel_pki::{
-    CertificateIdentity, CertificateIdentityError, Issuers, ValidityPeriod, ValidityStatus,
-    format_unix_time,
+    CertificateIdentity, CertificateIdentityError, Issuers, RawNames, ValidityPeriod,
+    ValidityStatus, format_unix_time,
 };
+
+use super::dependencies::{Dependency, Invalidations};
 
 /// The trusted client CAs. Cheap to clone. Updates are visible to all clones.
 #[derive(Clone, Debug, Default)]
-pub struct ClientCaStore(Arc<RwLock<TrustedCas>>);
+pub struct ClientCaStore {
+    trusted: Arc<RwLock<TrustedCas>>,
+    invalidations: Arc<Invalidations>,
+}
 
 #[derive(Debug, Default)]
 struct TrustedCas {
@@ -29,6 +34,7 @@ struct TrustedCas {
     bootstrap: Issuers,
     /// The certificates of the `devices` CAs, for export to other verifiers.
     certificates: Vec<CertificateDer<'static>>,
+    bootstrap_certificates: Vec<CertificateDer<'static>>,
     /// Verifies chains of both kinds of CAs.
     verifier: Option<Arc<dyn ClientCertVerifier>>,
 }
@@ -88,24 +94,46 @@ impl ClientCaStore {
             devices: Issuers::from_certificates(devices)?.with_signature_check(has_both),
             bootstrap: Issuers::from_certificates(bootstrap)?.with_signature_check(has_both),
             certificates: dedup_certificates(devices),
+            bootstrap_certificates: dedup_certificates(bootstrap),
         };
-        *self.0.write() = trusted;
+        let before = std::mem::replace(&mut *self.trusted.write(), trusted);
+
+        self.invalidate_difference(&before.certificates, devices);
+        self.invalidate_difference(&before.bootstrap_certificates, bootstrap);
         Ok(())
+    }
+
+    fn invalidate_difference<'a>(
+        &self,
+        before: &[CertificateDer<'a>],
+        after: &[CertificateDer<'a>],
+    ) {
+        for (one, other) in [(before, after), (after, before)] {
+            for ca in one.iter().filter(|ca| !other.contains(ca)) {
+                self.invalidations
+                    .add(Dependency::Ca(&RawNames::of(ca).subject));
+            }
+        }
+    }
+
+    /// The catalog's changes share this queue.
+    pub(super) fn invalidations(&self) -> &Invalidations {
+        &self.invalidations
     }
 
     /// Returns the certificates of the device CAs.
     pub(crate) fn device_cas(&self) -> Vec<CertificateDer<'static>> {
-        self.0.read().certificates.clone()
+        self.trusted.read().certificates.clone()
     }
 
     /// Returns `true` if `certificate` is a trusted device CA.
     pub fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.0.read().certificates.contains(certificate)
+        self.trusted.read().certificates.contains(certificate)
     }
 
     /// Verifies the signatures of a chain, as a TLS handshake would.
     pub(super) fn verifies(&self, chain: &[CertificateDer<'_>], now: Timestamp) -> bool {
-        let verifier = self.0.read().verifier.clone();
+        let verifier = self.trusted.read().verifier.clone();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
         verifier
             .zip(chain.split_first())
@@ -121,7 +149,7 @@ impl ClientCaStore {
         chain: &[CertificateDer<'_>],
         now: Timestamp,
     ) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
-        validate_chain(&self.0.read().devices, chain, now)
+        validate_chain(&self.trusted.read().devices, chain, now)
     }
 
     /// Validates a chain against the bootstrap CAs.
@@ -130,7 +158,7 @@ impl ClientCaStore {
         chain: &[CertificateDer<'_>],
         now: Timestamp,
     ) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
-        validate_chain(&self.0.read().bootstrap, chain, now)
+        validate_chain(&self.trusted.read().bootstrap, chain, now)
     }
 }
 

@@ -186,6 +186,10 @@ fn a_rejection_names_its_cause() {
         ("secret".to_owned(), "not a signed JWT"),
         (with_header(json!({"alg": "none"})), "\"none\""),
         (with_header(json!({"alg": "HS256"})), "signing key"),
+        (
+            with_header(json!({"alg": "ES512"})),
+            "\"ES512\" is not supported",
+        ),
         (with_header(json!({"crit": ["x"]})), "extension"),
         (
             with_header(json!({"typ": "application/Logout+JWT"})),

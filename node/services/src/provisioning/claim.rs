@@ -14,7 +14,8 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     catalog::Kind,
     certificates::{Certificate, CertificateId, Status},
-    ids::Name,
+    device::{ENROLLMENT_ATTRIBUTE, UnattachedUse},
+    ids::{DeviceId, Name},
     payload,
     provisioning::{PARAMETER_BYTES_MAX, PARAMETERS_MAX, TemplateSpec as Template},
     topic::aws::{ProvisioningTopic, Step},
@@ -157,12 +158,33 @@ impl ProvisioningService {
             ));
         }
         let (device, renewal) = (&thing.name, self.renewal(asker).await?);
-        self.apply(name, &described, known, renewal).await?;
+        let holds_name = self.holds_unused_name(asker, device).await?;
+        self.apply(name, &described, known, renewal, holds_name)
+            .await?;
         self.journal.record_provisioned(asker, name, device);
         Ok(json!({
             "thingName": device.as_str(),
             "deviceConfiguration": described.configuration,
         }))
+    }
+
+    /// Whether a claim certificate is connected under the name that it provisions, and is the only credential that has used it.
+    async fn holds_unused_name(
+        &self,
+        requester: &Requester,
+        device: &DeviceId,
+    ) -> Result<bool, ProvisioningError> {
+        if requester.client.as_str() != device.as_str() || self.issuer.fresh().has(device) {
+            return Ok(false);
+        }
+        let router = &self.issuer.router;
+        let is_unused = router.device(device).await?.is_some_and(|view| {
+            let attributes = &view.record.attributes;
+            view.record.listed
+                && attributes.unattached_use == Some(UnattachedUse::by(&requester.principal))
+                && !attributes.free.contains_key(ENROLLMENT_ATTRIBUTE)
+        });
+        Ok(is_unused && router.certificates_of(device).await?.is_empty())
     }
 
     /// Returns the renewal if the client connected with a device certificate.

@@ -18,7 +18,7 @@ use umbel_core::{
 };
 use umbel_pki::SigningRequest;
 
-use super::renewal::{find_prior_enrolment, own_key_id};
+use super::renewal::{find_prior_enrolment, keep_placeholder_effective, own_key_id};
 use crate::{
     Services,
     access::Grantor,
@@ -103,6 +103,7 @@ pub async fn enrol(
         };
         let subject = (&device, current.as_ref());
         authorize(services.as_ref(), proof, subject, &next, policies).await?;
+        keep_placeholder_effective(services, &before, door).await?;
         let signed = match &paper {
             CertificateSource::New { request, authority } => {
                 let site = current.as_ref().map(|now| &now.record.attributes);

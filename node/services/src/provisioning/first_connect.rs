@@ -173,7 +173,7 @@ impl ProvisioningService {
         let device = &described.thing.name;
         let renewal = self.find_renewal(&known, device).await?;
         let done = self
-            .apply(&registrar.name, &described, known, renewal)
+            .apply(&registrar.name, &described, known, renewal, false)
             .await;
         let now = self.issuer.router.certificate(&id).await?;
         if let Some(now) = now.filter(|now| now.status != Status::PendingActivation) {

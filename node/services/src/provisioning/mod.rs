@@ -94,13 +94,14 @@ impl ProvisioningService {
     }
 
     /// Provisions a device from an evaluated template and attaches the certificate. `by` names the
-    /// template or its CA.
+    /// template or its CA. `holds_name` is set if only the caller has ever used the device ID.
     async fn apply(
         &self,
         by: &Name,
         described: &ResolvedTemplate,
         mut certificate: Certificate,
         renewal: Option<Renewal>,
+        holds_name: bool,
     ) -> Result<(), ProvisioningError> {
         let (thing, rights) = (&described.thing, described.policies.clone());
         let mut policies = ensure_template_policies(&self.services, rights, by.as_str()).await?;
@@ -118,8 +119,9 @@ impl ProvisioningService {
             certificate.client_ids = self.services.certificates.aws_client_ids(false);
         }
         let waiting = PendingCertificate {
-            is_its_own: certificate.device.as_ref() == Some(&thing.name)
-                && certificate.origin == ORIGIN_CLAIM,
+            is_its_own: holds_name
+                || certificate.device.as_ref() == Some(&thing.name)
+                    && certificate.origin == ORIGIN_CLAIM,
             certificate,
             status: described.status,
             policies,

@@ -2,11 +2,15 @@
 
 use rustls::pki_types::CertificateDer;
 use umbel_actors::DeviceView;
-use umbel_core::{device::enrolled_with, ids::DeviceId};
-use umbel_pki::SigningRequest;
+use umbel_core::{device::enrolled_with, ids::DeviceId, policy::NO_PERMISSIONS_POLICY};
+use umbel_pki::{SigningRequest, certificate_id};
 
 use super::enrolment::{CertificateSource, EnrolmentCredential};
-use crate::{certificates::CertificateIssuer, error::ServiceError};
+use crate::{
+    Services,
+    certificates::{CertificateIssuer, policies::ensure_placeholder},
+    error::{Kind, ServiceError},
+};
 
 /// The state that a device has before this request.
 #[derive(Default)]
@@ -70,4 +74,32 @@ pub(super) async fn find_prior_enrolment(
         is_repeat: certificate.is_some(),
         certificate,
     })
+}
+
+/// A renewed certificate names its device. Nodes read its inherited policies only while the catalog marks one as attached.
+pub(super) async fn keep_placeholder_effective(
+    services: &Services,
+    prior: &PriorEnrolment,
+    by: &str,
+) -> Result<(), ServiceError> {
+    let router = &services.issuer.router;
+    let Some(certificate) = prior
+        .certificate
+        .as_ref()
+        .filter(|_| router.has_certificates())
+    else {
+        return Ok(());
+    };
+    let record = router.certificate(&certificate_id(certificate)).await?;
+    if record.is_some_and(|record| {
+        record
+            .policies
+            .iter()
+            .any(|name| name.as_str() == NO_PERMISSIONS_POLICY)
+    }) {
+        let stored = Box::pin(ensure_placeholder(services, by)).await;
+        stored
+            .map_err(|error| ServiceError::new(Kind::Overloaded).with_detail(error.to_string()))?;
+    }
+    Ok(())
 }

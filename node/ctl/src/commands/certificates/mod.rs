@@ -115,7 +115,7 @@ pub enum CertificateCommand {
         /// Policy name.
         policy: String,
     },
-    /// Detach a policy from a certificate. With no policy attached, the default device policy applies.
+    /// Detach a policy from a certificate. The last one is replaced by `aws:no-permissions`: detach that to restore the default device policy.
     Detach {
         /// Certificate ID, or a certificate file (PEM).
         #[arg(value_name = "ID|FILE")]

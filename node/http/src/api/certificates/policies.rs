@@ -58,8 +58,8 @@ pub(crate) async fn attach(
 
 /// Detach a policy from a certificate.
 ///
-/// If no policy remains, the device has the default permissions of devices. A registered or imported certificate gets
-/// `aws:no-permissions` instead. Detach that to give it the default permissions.
+/// A certificate that loses its last `Allow` gets `aws:no-permissions`, which allows nothing. Detach that to give the device
+/// the default permissions.
 #[umbel_macros::route(
     delete,
     path = "/api/v1/certificates/{id}/policies/{policy}",
@@ -78,12 +78,11 @@ pub(crate) async fn detach(
 ) -> Result<Response, Problem> {
     let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
     Grantor::new(&context.services, &asker.rights).check(Grant::Detach(&policy))?;
-    let changed =
-        if known.is_aws_style() && policy.as_str() != umbel_core::policy::NO_PERMISSIONS_POLICY {
-            policies::detach_without_default(&context.services, &known, &policy, &asker.name).await
-        } else {
-            policies::detach(&context.services, known.id, &policy).await
-        };
+    let changed = if policies::may_restore_default(&context.services, &known, &policy) {
+        policies::detach(&context.services, known.id, &policy).await
+    } else {
+        policies::detach_without_default(&context.services, &known, &policy, &asker.name).await
+    };
     Ok(policy_change_response(changed?))
 }
 

@@ -12,6 +12,7 @@ use umbel_core::{
     catalog::{self, ChangeError},
     groups::Group,
     ids::Name,
+    policy::NO_PERMISSIONS_POLICY,
 };
 use umbel_services::catalog::Refused;
 
@@ -53,7 +54,9 @@ pub(crate) async fn set(
     loop {
         let (name, now) = GROUPS.require(call, group)?;
         let before = Group::from_resource(&now).policies;
-        let others = before.iter().filter(|one| *one != policy);
+        let others = before
+            .iter()
+            .filter(|one| *one != policy && one.as_str() != NO_PERMISSIONS_POLICY);
         let after: BTreeSet<_> = others.chain(is_attached.then_some(policy)).collect();
         let patch = json!({ "policies": Some(&after).filter(|all| !all.is_empty()) });
         let verb = catalog::Verb::Merge(patch.to_string());
@@ -84,11 +87,13 @@ pub(crate) fn of_group(
 ) -> Result<Vec<Name>, AwsError> {
     GROUPS.authorize(call, Verb::Read)?;
     let (name, group) = GROUPS.require(call, group)?;
-    if !is_recursive {
-        return Ok(Group::from_resource(&group).policies);
+    let mut policies = Group::from_resource(&group).policies;
+    if is_recursive {
+        let all = read(call, |catalog| catalog.policies_of_group(&name));
+        policies = BTreeSet::from_iter(all).into_iter().collect();
     }
-    let all = read(call, |catalog| catalog.policies_of_group(&name));
-    Ok(BTreeSet::from_iter(all).into_iter().collect())
+    policies.retain(|policy| policy.as_str() != NO_PERMISSIONS_POLICY);
+    Ok(policies)
 }
 
 /// Returns the ARNs of the groups that have a policy, if the caller may read groups.

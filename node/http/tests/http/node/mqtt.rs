@@ -113,7 +113,9 @@ impl TestNode {
             until: None,
             profile: None,
             claim: umbel_core::device::IdClaim::Listener,
-            legacy_principal: None,
+            legacy_principal: principal
+                .strip_suffix('/')
+                .map(|guest| format!("{guest}/{id}")),
             is_attached: false,
             kind: client.as_device().map_or(Kind::App, |_| Kind::Device),
             device: client.as_device(),

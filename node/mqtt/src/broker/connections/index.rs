@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     hash::{BuildHasher as _, RandomState},
+    ops::{Bound, RangeInclusive},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -11,6 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::task::yield_now;
 use umbel_actors::ports::EvictReason;
 use umbel_core::{
     ids::{ClientId, DeviceId, SessionEpoch},
@@ -21,6 +23,9 @@ use crate::{
     authenticate::Identity,
     broker::{Broker, Eviction, Mailbox},
 };
+
+/// Connections that a visit handles before it yields.
+const PAGE_SIZE: usize = 128;
 
 /// Client IDs by the hash of a principal or a device ID, and a serial number. Hashes collide, so readers check each result.
 #[derive(Default)]
@@ -153,17 +158,64 @@ impl Broker {
         found
     }
 
-    pub fn reauthorize_principal(&self, principal: &str) {
-        self.connections_of_principal(principal)
-            .iter()
-            .for_each(OpenConnection::reauthorize);
+    pub async fn reauthorize_principal(&self, principal: &str) {
+        self.visit_principal(principal, OpenConnection::reauthorize)
+            .await;
     }
 
     /// Returns the number of closed connections.
-    pub fn disconnect_principal(&self, principal: &str) -> usize {
-        let connections = self.connections_of_principal(principal);
-        connections.iter().for_each(OpenConnection::disconnect);
-        connections.len()
+    pub async fn disconnect_principal(&self, principal: &str) -> usize {
+        self.visit_principal(principal, OpenConnection::disconnect)
+            .await
+    }
+
+    /// A whole fleet can share one principal.
+    async fn visit_principal(&self, principal: &str, visit: fn(&OpenConnection)) -> usize {
+        let hash = self.connections.index.hash(principal);
+        let mut count = 0;
+        let visit_own = |connection: OpenConnection| {
+            if *connection.principal == *principal {
+                visit(&connection);
+                count += 1;
+            }
+        };
+        self.visit_pages(hash..=hash, visit_own).await;
+        count
+    }
+
+    /// Visits each connection at least once, and yields in between.
+    pub async fn visit_connections(&self, visit: impl FnMut(OpenConnection)) {
+        self.visit_pages(0..=u32::MAX, visit).await;
+    }
+
+    async fn visit_pages(
+        &self,
+        hashes: RangeInclusive<u32>,
+        mut visit: impl FnMut(OpenConnection),
+    ) {
+        let mut from = Bound::Included((*hashes.start(), 0));
+        let to = Bound::Included((*hashes.end(), u32::MAX));
+        loop {
+            let mut page = Vec::new();
+            for (key, client) in self
+                .connections
+                .index
+                .clients
+                .lock()
+                .range((from, to))
+                .take(PAGE_SIZE)
+            {
+                from = Bound::Excluded(*key);
+                page.push(client.clone());
+            }
+
+            let is_last = page.len() < PAGE_SIZE;
+            self.open_connections(page).into_iter().for_each(&mut visit);
+            if is_last {
+                return;
+            }
+            yield_now().await;
+        }
     }
 
     /// Scans all connections. `visit` must not call the broker.

@@ -7,6 +7,7 @@
 mod accept;
 mod admission;
 mod backpressure;
+mod cohorts;
 mod connect;
 mod direct;
 mod evict;
@@ -28,6 +29,7 @@ use umbel_actors::TakeoverLimiter;
 pub use self::index::OpenConnection;
 pub(crate) use self::{
     backpressure::Retrying,
+    cohorts::Membership,
     connect::CLIENT_ID_IN_USE,
     index::IndexEntry,
     window::{FilterResults, ProxyLink},
@@ -44,6 +46,7 @@ pub(crate) struct Connections {
     /// The mailboxes of this node's connections.
     pub(super) connected: Arc<Mailboxes>,
     index: Arc<index::ConnectionIndex>,
+    pub(crate) cohorts: Arc<cohorts::Cohorts>,
     windows: window::ProxyShared,
     pub(crate) backpressure: Arc<backpressure::Backpressure>,
     take_overs: TakeoverLimiter,
@@ -68,6 +71,7 @@ impl Connections {
             sessions,
             connected,
             index: Arc::default(),
+            cohorts: Arc::default(),
             windows: window::ProxyShared::default(),
             take_overs: TakeoverLimiter::default(),
             other_servers: Mutex::default(),

@@ -272,3 +272,56 @@ async fn the_index_holds_exactly_the_open_connections() {
     drop((first, second));
     assert_eq!(world.broker.index_len(), 0);
 }
+
+#[tokio::test]
+async fn a_change_invalidates_only_its_dependents_and_wakes_them_in_batches() {
+    let world = Fixture::new();
+    let mut sessions = Vec::new();
+    for (client, dependencies) in [("a", [1, 2]), ("b", [2, 1]), ("c", [2, 3]), ("d", [3, 4])] {
+        let mut session = world
+            .connect(connect_as(client, V5))
+            .await
+            .session
+            .take()
+            .expect("a session");
+        session.set_dependencies(dependencies.into());
+        sessions.push(session);
+    }
+    world.broker.invalidate(5).await;
+    assert!(!world.broker.wake_invalidated(1));
+
+    world.broker.invalidate(2).await;
+    let invalidated: Vec<_> = sessions
+        .iter()
+        .map(crate::session::Session::take_reauthorization_request)
+        .collect();
+    assert_eq!(invalidated, [true, true, true, false]);
+    let has_more = [1; 4].map(|limit| world.broker.wake_invalidated(limit));
+    assert_eq!(has_more, [true, true, true, false]);
+
+    for (session, was_woken) in sessions.iter_mut().zip(invalidated) {
+        session.set_dependencies(vec![1, 2]);
+        assert_eq!(session.take_reauthorization_request(), was_woken);
+        assert!(!session.take_reauthorization_request());
+    }
+    world.broker.invalidate(1).await;
+    assert!(
+        sessions
+            .into_iter()
+            .all(|session| session.take_reauthorization_request())
+    );
+    assert!(!world.broker.has_cohorts());
+}
+
+#[tokio::test]
+async fn disconnecting_a_shared_principal_yields() {
+    let world = Fixture::new();
+    let mut clients = Vec::new();
+    for number in 0..130 {
+        clients.push(world.connect(connect_as(&format!("c{number}"), V5)).await);
+    }
+    let mut disconnect = std::pin::pin!(world.broker.disconnect_principal("tester"));
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(disconnect.as_mut().poll(&mut context).is_pending());
+    assert_eq!(disconnect.await, clients.len());
+}

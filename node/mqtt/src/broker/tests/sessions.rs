@@ -275,9 +275,9 @@ async fn reauthorization_is_requested_once_for_matching_principals() {
     let world = Fixture::new();
     let client = world.connect(connect_as("client", V5)).await;
     let session = client.session.as_ref().expect("connected");
-    world.broker.reauthorize_principal("other");
+    world.broker.reauthorize_principal("other").await;
     assert!(!session.take_reauthorization_request());
-    world.broker.reauthorize_principal("tester");
+    world.broker.reauthorize_principal("tester").await;
     assert!(session.take_reauthorization_request() && !session.take_reauthorization_request());
 }
 
