@@ -27,6 +27,9 @@ pub(super) enum Children<N> {
 /// Keyed by hash and by rank among colliding levels. Ranks are contiguous.
 type HashedChildren<N> = BTreeMap<(u64, u32), (Box<str>, N)>;
 
+/// A key of [`HashedChildren`], or 0 and an index of the vector.
+pub(super) type Position = (u64, u32);
+
 impl<N> Default for Children<N> {
     fn default() -> Self {
         Self::Few(Vec::new())
@@ -113,28 +116,16 @@ impl<N> Children<N> {
         }
     }
 
-    /// Keeps only the children for which `keep` returns `true`.
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut N) -> bool) {
+    /// Returns the first child at or after a position, with its position and level.
+    pub(super) fn seek(&mut self, from: Position) -> Option<(Position, &str, &mut N)> {
         match self {
             Self::Few(few) => {
-                let before = few.len();
-                few.retain_mut(|(_, node)| keep(node));
-                if few.len() < before {
-                    few.shrink_to_fit();
-                }
+                let (level, node) = few.get_mut(from.1 as usize)?;
+                Some(((0, from.1), level, node))
             },
             Self::Many(crowd) => {
-                let before = crowd.len();
-                let mut left = HashedChildren::new();
-                for (level, mut node) in std::mem::take(&mut **crowd).into_values() {
-                    if keep(&mut node) {
-                        insert_in(&mut left, level, node);
-                    }
-                }
-                **crowd = left;
-                if crowd.len() < before {
-                    self.shrink_if_small();
-                }
+                let (position, (level, node)) = crowd.range_mut(from..).next()?;
+                Some((*position, level, node))
             },
         }
     }

@@ -58,6 +58,20 @@ impl Filter {
         self.wildcards
     }
 
+    /// Returns the pattern with `+` in place of one level, counted from 0.
+    #[must_use]
+    pub fn with_wildcard_at(&self, level: u8) -> Self {
+        let mut levels: Vec<_> = self.pattern().split('/').collect();
+        if let Some(level) = levels.get_mut(usize::from(level)) {
+            *level = "+";
+        }
+        Self {
+            text: levels.join("/").into(),
+            pattern_at: 0,
+            wildcards: true,
+        }
+    }
+
     /// Whether a topic name matches.
     pub fn matches(&self, topic: &str) -> bool {
         if self.wildcards {

@@ -10,6 +10,7 @@
 
 pub mod aws;
 mod children;
+mod device_topics;
 mod filter;
 mod group;
 mod levels;
@@ -22,11 +23,12 @@ mod sys;
 mod trie;
 
 pub use aws::{ShadowKind, Verb};
+pub use device_topics::{DeviceTopicError, DeviceTopics};
 pub use filter::{Filter, matches};
 pub use group::{Group, mix};
 pub use name::{LEVELS_MAX, Limits, TopicError, TopicName, check_name};
 pub use own::device_scope;
 pub use retained::{RetainedIndex, ScanLimit};
 pub use subscribers::Match;
-pub use sys::{allows_retained, bridge_client_id, is_bridge_state};
-pub use trie::Trie;
+pub use sys::{allows_retained, bridge_client_id, is_bridge_state, may_match_retained};
+pub use trie::{SweepCursor, Trie};

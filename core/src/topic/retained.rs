@@ -64,13 +64,12 @@ impl<V> RetainedIndex<V> {
         self.topics.remove(topic)
     }
 
-    /// Removes the topics for which `goes` returns `true` and returns their values. Scans all
-    /// topics.
-    pub fn remove_if(&mut self, mut goes: impl FnMut(&str, &V) -> bool) -> Vec<V> {
-        let all = self
-            .topics
-            .extract_if(.., |topic, value| goes(topic, value));
-        all.map(|(_, value)| value).collect()
+    /// Returns the topics after `after`, in byte order.
+    pub fn topics_after(&self, after: &str) -> impl Iterator<Item = &str> {
+        let range = (Bound::Excluded(after), Bound::Unbounded);
+        self.topics
+            .range::<str, _>(range)
+            .map(|(topic, _)| &**topic)
     }
 
     pub fn get(&self, topic: &str) -> Option<&V> {

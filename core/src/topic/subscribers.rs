@@ -116,9 +116,9 @@ pub(super) fn remove_from<K: Ord, V>(
     Some(removed)
 }
 
-/// Counts of the filters and subscribers that remain after `retain`.
+/// Counts of the filters and subscribers that a sweep has removed.
 #[derive(Debug, Default)]
-pub(super) struct RemainingCounts {
+pub(super) struct RemovedCounts {
     pub(super) filters: usize,
     pub(super) subscribers: usize,
 }
@@ -128,19 +128,24 @@ pub(super) struct RemainingCounts {
 pub(super) fn retain_in<K: Ord, V>(
     entries: &mut Entries<K, V>,
     keep: &mut impl FnMut(&K, &mut V) -> bool,
-    left: &mut RemainingCounts,
+    removed: &mut RemovedCounts,
 ) {
     let Some(subscribers) = entries else { return };
-    subscribers.direct.retain(&mut *keep);
+    let filters = |of: &Subscribers<K, V>| of.groups.len() + usize::from(!of.direct.is_empty());
+    let before = filters(subscribers);
+    let mut keep = |key: &K, value: &mut V| {
+        let is_kept = keep(key, value);
+        removed.subscribers += usize::from(!is_kept);
+        is_kept
+    };
+    subscribers.direct.retain(&mut keep);
     for group in &mut subscribers.groups {
-        group.retain(&mut *keep);
-        left.subscribers += group.len();
+        group.retain(&mut keep);
     }
     subscribers.groups.retain(|group| !group.is_empty());
-    let direct = subscribers.direct.len();
-    left.subscribers += direct;
-    left.filters += subscribers.groups.len() + usize::from(direct > 0);
-    if direct == 0 && subscribers.groups.is_empty() {
+
+    removed.filters += before - filters(subscribers);
+    if filters(subscribers) == 0 {
         *entries = None;
     }
 }

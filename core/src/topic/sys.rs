@@ -19,6 +19,11 @@ pub fn allows_retained(topic: &str) -> bool {
     !topic.starts_with('$') || bridge_client_id(topic).is_some()
 }
 
+/// Whether a filter's pattern may match a topic that [supports retained messages](allows_retained).
+pub fn may_match_retained(pattern: &str) -> bool {
+    !pattern.starts_with('$') || pattern.starts_with("$SYS/")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

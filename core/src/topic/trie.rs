@@ -16,11 +16,11 @@
 mod tests;
 
 use super::{
-    children::Children,
+    children::{Children, Position},
     filter::Filter,
     group::Group,
     levels::{common_prefix_len, literal_run, split_level, strip_separator},
-    subscribers::{Entries, Match, RemainingCounts, Subscribers, remove_from, retain_in},
+    subscribers::{Entries, Match, RemovedCounts, Subscribers, remove_from, retain_in},
 };
 
 /// Subscriptions by filter. `K` identifies a subscriber and `V` holds its subscription options.
@@ -30,6 +30,10 @@ pub struct Trie<K, V> {
     filters: usize,
     subscribers: usize,
 }
+
+/// The path at which [`Trie::sweep`] continues, with the root last. `None` is the `+` child.
+#[derive(Debug, Default)]
+pub struct SweepCursor(Vec<Option<Position>>);
 
 #[derive(Clone, Debug)]
 struct Node<K, V> {
@@ -96,12 +100,20 @@ impl<K: Ord, V> Trie<K, V> {
         Some(value)
     }
 
-    /// Keeps only the subscriptions for which `keep` returns `true`. Scans the whole trie.
-    pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
-        let mut left = RemainingCounts::default();
-        self.root.retain(&mut keep, &mut left);
-        self.filters = left.filters;
-        self.subscribers = left.subscribers;
+    /// Removes the subscriptions for which `keep` returns `false` from the next `nodes` nodes. Returns
+    /// `true` at the end of a pass. A pass can skip nodes that move while it runs, so repeat it until
+    /// nothing is left to remove.
+    pub fn sweep(
+        &mut self,
+        cursor: &mut SweepCursor,
+        mut nodes: usize,
+        mut keep: impl FnMut(&K, &mut V) -> bool,
+    ) -> bool {
+        let mut removed = RemovedCounts::default();
+        let is_finished = self.root.sweep(cursor, &mut nodes, &mut keep, &mut removed);
+        self.filters -= removed.filters;
+        self.subscribers -= removed.subscribers;
+        is_finished
     }
 
     /// The subscription of `key` to exactly this filter.
@@ -260,24 +272,54 @@ impl<K: Ord, V> Node<K, V> {
         }
     }
 
-    /// Removes subscriptions and prunes unused nodes.
-    fn retain(&mut self, keep: &mut impl FnMut(&K, &mut V) -> bool, left: &mut RemainingCounts) {
-        retain_in(&mut self.here, keep, left);
-        retain_in(&mut self.below, keep, left);
-        if let Some(plus) = &mut self.plus {
-            plus.retain(keep, left);
+    /// Removes subscriptions and prunes unused nodes. Returns `false` if the budget is used up.
+    fn sweep(
+        &mut self,
+        cursor: &mut SweepCursor,
+        budget: &mut usize,
+        keep: &mut impl FnMut(&K, &mut V) -> bool,
+        removed: &mut RemovedCounts,
+    ) -> bool {
+        let resume = cursor.0.pop();
+        if resume.is_none() {
+            if *budget == 0 {
+                return false;
+            }
+            *budget -= 1;
+            retain_in(&mut self.here, keep, removed);
+            retain_in(&mut self.below, keep, removed);
+        }
+
+        let resume = resume.flatten();
+        if resume.is_none()
+            && let Some(plus) = &mut self.plus
+        {
+            if !plus.sweep(cursor, budget, keep, removed) {
+                cursor.0.push(None);
+                return false;
+            }
             if plus.is_unused() {
                 self.plus = None;
             }
         }
-        self.children.retain(|child| {
-            child.retain(keep, left);
-            if child.is_unused() {
+
+        let mut next = resume.unwrap_or_default();
+        while let Some((position, level, child)) = self.children.seek(next) {
+            if !child.sweep(cursor, budget, keep, removed) {
+                cursor.0.push(Some(position));
                 return false;
             }
-            child.merge_only_child();
-            true
-        });
+            next = position;
+            if child.is_unused() {
+                let level = level.to_owned();
+                self.children.remove(&level);
+            } else {
+                child.merge_only_child();
+                next.1 += 1;
+            }
+        }
+        cursor.0.clear();
+        true
     }
 
     /// Merges an otherwise empty node with its only child, undoing a split.

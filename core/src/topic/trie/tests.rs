@@ -286,7 +286,8 @@ proptest! {
                 model.remove(&filter(text), key);
             }
         }
-        swept.retain(|_, keep| *keep == 1);
+        let mut cursor = SweepCursor::default();
+        while !swept.sweep(&mut cursor, 2, |_, keep| *keep == 1) {}
         prop_assert_eq!((swept.filters(), swept.subscribers()), (model.filters(), model.subscribers()));
         prop_assert_eq!(nodes(&swept.root), nodes(&model.root));
         for (text, key, _) in &kept {
@@ -300,7 +301,8 @@ proptest! {
         for number in 0..siblings {
             trie.insert(&filter(&format!("a/{number}/x")), number, ());
         }
-        trie.retain(|number, ()| number % kept == 0);
+        let mut cursor = SweepCursor::default();
+        while !trie.sweep(&mut cursor, 3, |number, ()| number % kept == 0) {}
         for number in 0..siblings {
             let found = trie.get(&filter(&format!("a/{number}/x")), &number).is_some();
             prop_assert_eq!(found, number % kept == 0);
