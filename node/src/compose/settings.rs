@@ -192,6 +192,7 @@ pub(super) fn broker(config: &Config) -> broker::Config {
         queue_bytes_max: mqtt.queue_bytes_max,
         stored_messages_max: mqtt.queue_messages_max as u64,
         stored_bytes_max: mqtt.queue_bytes_max as u64,
+        device_topics: mqtt.device_topics.clone(),
         retained_messages_max: mqtt.retained_messages_max,
         retained_bytes_max: mqtt.retained_bytes_max as u64,
         retained_messages_per_client: config.quotas.retained_messages,

@@ -34,6 +34,7 @@ pub struct Mqtt {
     pub sessions_max: usize,
     pub topic_bytes_max: usize,
     pub topic_levels_max: usize,
+    pub device_topics: topic::DeviceTopics,
     pub sys_interval: Duration,
     pub queue_messages_max: usize,
     pub queue_bytes_max: usize,
@@ -100,6 +101,8 @@ pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
         )?,
         topic_bytes_max: positive("mqtt.topic_bytes_max", raw.topic_bytes_max)?,
         topic_levels_max: positive("mqtt.topic_levels_max", raw.topic_levels_max)?,
+        device_topics: topic::DeviceTopics::parse(&raw.device_topics)
+            .map_err(|error| invalid_value("mqtt.device_topics", error.to_string()))?,
         sys_interval: raw.sys_interval.0,
         queue_messages_max: positive("mqtt.queue_messages_max", raw.queue_messages_max)?,
         queue_bytes_max: size("mqtt.queue_bytes_max", raw.queue_bytes_max.0)?,
@@ -158,6 +161,7 @@ mod tests {
             ("write_timeout", "\"0s\""),
             ("subscriptions_max", "0"),
             ("sessions_max", "0"),
+            ("device_topics", "['devices/#']"),
             ("topic_bytes_max", "70000"),
             ("topic_levels_max", "129"),
         ] {

@@ -80,6 +80,8 @@ section!(
         drain: Span = seconds(30),
         /// Sessions moved to other nodes per second while an operator drains this node.
         drain_rate: u32 = 500,
+        /// Time that an idle thread collects packets before it handles them, up to `200ms`. It saves CPU time at low message rates, and adds latency to each step of a request.
+        batching_delay: Span = seconds(0),
     }
 );
 
@@ -194,6 +196,8 @@ section!(
         queue_messages_max: usize = 10_000,
         /// Maximum size of the queued messages per session.
         queue_bytes_max: Size = kib(1024),
+        /// Topics that belong to one client, such as `["devices/{client}/#"]`. That client's filters on them are not copied to other nodes.
+        device_topics: Vec<String> = Vec::new(),
         /// Maximum number of retained messages on this node.
         retained_messages_max: usize = 1_000_000,
         /// Maximum total size of the retained messages on this node.

@@ -211,31 +211,15 @@ impl Broker {
         self.connections.connected.len()
     }
 
-    /// Computes totals by scanning all sessions. Call it per metrics scrape, not per request.
     pub fn totals(&self) -> Totals {
         let (retained, retained_bytes) = self.routing.retained.totals();
-        let mut totals = Totals {
+        Totals {
+            connected: self.connected(),
             subscriptions: self.routing.router.len(),
             retained,
             retained_bytes,
-            ..Totals::default()
-        };
-        // A proxy's in-flight messages are counted with its durable session.
-        self.connections.connected.for_each(|mailbox| {
-            totals.connected += 1;
-            if !mailbox.is_proxy() {
-                let (inflight, queued) = mailbox.lock().backlog();
-                totals.inflight += inflight;
-                totals.queued += queued;
-            }
-        });
-        self.sessions.homes.for_each(|home| {
-            let (inflight, queued) = home.lock().backlog();
-            totals.inflight += inflight;
-            totals.queued += queued;
-            totals.offline += usize::from(!home.is_connected());
-        });
-        totals
+            ..self.common.summaries.totals(self.sessions.homes.len())
+        }
     }
 
     /// Updates the gauges.

@@ -50,8 +50,8 @@ struct Group {
     rows: Vec<Row>,
 }
 
-/// The rows of one message for all its durable sessions, grouped by shard. At most one group per
-/// shard is unproposed, so storage backpressure bounds the memory for any number of sessions.
+/// The rows of one message for its durable sessions, grouped by shard. Each row has a copy of the
+/// payload, so a large fan-out uses one batch per slice.
 pub(crate) struct Batch {
     /// `None` during shutdown.
     queues: Option<Arc<dyn Queues>>,
@@ -68,10 +68,6 @@ impl Batch {
             groups: Vec::new(),
             proposed: Vec::new(),
         }
-    }
-
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.groups.is_empty() && self.proposed.is_empty()
     }
 
     /// Offers a message to a session and collects its row, if it needs one. The caller handles a
@@ -106,17 +102,19 @@ impl Batch {
         }
     }
 
-    /// Like [`Self::offer`], but reports a full queue to operators.
+    /// Like [`Self::offer`], but reports a full queue to operators. Returns false if the session is absent.
     pub(crate) fn offer_or_report(
         &mut self,
         mailbox: &Arc<Mailbox>,
         delivery: Delivery,
         common: &Common,
-    ) {
+    ) -> bool {
         let message = Arc::clone(&delivery.message);
-        if matches!(self.offer(mailbox, delivery), EnqueueResult::Full) {
+        let result = self.offer(mailbox, delivery);
+        if matches!(result, EnqueueResult::Full) {
             common.record_queue_overflow(mailbox.client(), &message.topic, 1);
         }
+        !matches!(result, EnqueueResult::Absent)
     }
 
     fn add(&mut self, mailbox: &Arc<Mailbox>, (sequence, cost): (u64, usize), delivery: Delivery) {

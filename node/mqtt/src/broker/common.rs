@@ -17,6 +17,7 @@ use super::{
     fleet::FleetPort,
     freshness::CatalogLease,
     lifetime::{FurthestClock, Moment},
+    mailbox::Summaries,
     peers::Peers,
     provisioning::Provisioning,
     reject::RejectionLimits,
@@ -33,6 +34,7 @@ pub(crate) struct Common {
     pub(super) rejections: RejectionLimits,
     pub(super) resends: Resends,
     pub(crate) tracer: Tracer,
+    pub(super) summaries: Summaries,
     pub(super) lease: OnceLock<Arc<dyn CatalogLease>>,
     is_alone: bool,
     furthest: FurthestClock,
@@ -51,6 +53,7 @@ impl Common {
     ) -> Self {
         Self {
             bounds: config.bounds(),
+            summaries: Summaries::new(ledger.shards()),
             tracer: Tracer::new(Arc::clone(&clock)),
             config,
             ledger,

@@ -32,6 +32,8 @@ pub struct Config {
     pub subscriptions_max: usize,
     /// Bounds on topics and filters.
     pub topics: topic::Limits,
+    /// Topics whose subscriptions are routed through their client's owner. Nodes may differ.
+    pub device_topics: topic::DeviceTopics,
     /// In memory, per client.
     pub queue_messages_max: usize,
     /// In memory, per client.
@@ -76,6 +78,7 @@ impl Default for Config {
                 bytes_max: 1024,
                 levels_max: 32,
             },
+            device_topics: topic::DeviceTopics::default(),
             queue_messages_max: 10_000,
             queue_bytes_max: 1024 * 1024,
             stored_messages_max: 10_000,

@@ -74,7 +74,7 @@ pub use connections::OpenConnection;
 pub(crate) use connections::{CLIENT_ID_IN_USE, Connections, FilterResults, Membership, Retrying};
 pub(crate) use delivery::{Delivery as Queued, packet_id};
 pub use fleet::{ActivityHook, ConnectionEnd, FleetError, FleetPort, Opened, SessionLookup};
-pub(crate) use mailbox::{Eviction, Inbound, Mailbox, Options, State};
+pub(crate) use mailbox::{Eviction, Inbound, Mailbox, Options, StateGuard};
 pub(crate) use outbound::{AckEffect, Outbound};
 pub use overload::BacklogWatch;
 pub use peers::{NoPeers, Peers};

@@ -12,7 +12,7 @@ use umbel_core::{ids::ClientId, message::Message, overload::Load, time::Tick};
 use super::{Broker, Eviction};
 
 /// A smaller queue uses less memory than its connection.
-const BACKLOG_BYTES_MIN: usize = 16 << 10;
+pub(super) const BACKLOG_BYTES_MIN: usize = 16 << 10;
 /// A subscriber that takes no message for this long has stalled.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -38,13 +38,18 @@ impl Broker {
             return;
         }
         let now = self.common.clock.tick();
-        self.connections.connected.for_each(|mailbox| {
+        let backlogged = self
+            .common
+            .summaries
+            .iter()
+            .flat_map(|summary| summary.indexes.lock().backlogged.clone());
+        for mailbox in backlogged.filter_map(|client| self.connections.connected.get(&client)) {
             let epoch = mailbox.epoch();
             let head = mailbox.lock().outbound_if_any().and_then(|queue| {
                 let head = queue.backlog_head(BACKLOG_BYTES_MIN)?;
                 Some(Arc::downgrade(&head.message))
             });
-            let Some(head) = head else { return };
+            let Some(head) = head else { continue };
             let unchanged = before
                 .get(mailbox.client())
                 .filter(|(seen, _)| seen.ptr_eq(&head));
@@ -59,6 +64,6 @@ impl Broker {
             } else {
                 watch.0.insert(mailbox.client().clone(), (head, since));
             }
-        });
+        }
     }
 }

@@ -21,7 +21,7 @@ use umbel_core::{
 };
 use umbel_storage::simulation::Bug;
 
-const BACKOFF: Backoff = Backoff {
+pub(super) const BACKOFF: Backoff = Backoff {
     first: Duration::from_secs(1),
     max: Duration::from_secs(30),
     jitter: Jitter::None,

@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use umbel_actors::{Receipt, ports::BoxFuture};
-use umbel_core::streams::NotStored;
+use umbel_core::{streams::NotStored, supervision::critical};
 use umbel_storage::ProposeError;
 
 /// The result of a broker operation.
@@ -129,6 +129,14 @@ pub(crate) fn start(mut work: BoxFuture<'static, Outcome>) -> Pending {
         settler.complete(work.await);
     });
     Pending::Waiting(ticket)
+}
+
+/// Like [`start`], for supervised work without a result. Small work finishes before this returns.
+pub(crate) fn start_critical(name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    drop(start(Box::pin(async move {
+        critical(name, work).await;
+        Outcome::Done
+    })));
 }
 
 /// The receiving side of an outcome. Clones share it.

@@ -42,7 +42,7 @@ use self::{
 };
 use crate::{
     broker::{
-        ActivityHook, ConnectionEnd, Connections, Eviction, Mailbox, Rejection, State,
+        ActivityHook, ConnectionEnd, Connections, Eviction, Mailbox, Rejection, StateGuard,
         diagnostics::{TraceEvent, TraceInput},
         metrics,
     },
@@ -325,7 +325,7 @@ impl Session {
     }
 
     /// Locks the shared state of the session.
-    fn state(&self) -> Result<parking_lot::MutexGuard<'_, State>, Close> {
+    fn state(&self) -> Result<StateGuard<'_>, Close> {
         self.mailbox.lock_as(self.epoch).ok_or_else(taken_over)
     }
 

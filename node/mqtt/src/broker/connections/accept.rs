@@ -35,18 +35,24 @@ impl Connections {
         waited: Duration,
     ) -> PublishTurn {
         let rules = self.common.extensions.rules.get();
-        let Some(backlog) =
-            rules.and_then(|rules| rules.backlog(client, &publish.topic, publish.payload.len()))
-        else {
+        let backlog =
+            rules.and_then(|rules| rules.backlog(client, &publish.topic, publish.payload.len()));
+        let broadcast = self.routing.broadcasts.backlog(client);
+        if backlog.is_none() && broadcast.is_none() {
             return self.admit_to_cluster(client, &publish.topic, publish.qos, waited);
-        };
+        }
 
         let this = Arc::clone(self);
         let client = client.clone();
         let topic = publish.topic.clone();
         let qos = publish.qos;
         PublishTurn::Later(Box::pin(async move {
-            backlog.await;
+            if let Some(backlog) = backlog {
+                backlog.await;
+            }
+            if let Some(broadcast) = broadcast {
+                broadcast.outcome().await;
+            }
             match this.admit_to_cluster(&client, &topic, qos, waited) {
                 PublishTurn::Now(admission) => admission,
                 PublishTurn::Later(turn) => turn.await,

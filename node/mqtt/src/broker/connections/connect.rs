@@ -296,8 +296,8 @@ impl Connections {
     /// Builds an ended mailbox for a connection that was taken over before its CONNACK. The session
     /// closes on its first poll.
     fn superseded(&self, client: &ClientId, epoch: SessionEpoch) -> Mailbox {
-        let shard = self.common.shard_of(client);
-        let mailbox = Mailbox::connected(client.clone(), shard, Role::Clean, epoch);
+        let summary = self.common.summaries.of(self.common.shard_of(client));
+        let mailbox = Mailbox::connected(client.clone(), summary, Role::Clean, epoch);
         mailbox.end(Some(SessionEpoch(epoch.0 + 1)));
         mailbox
     }
@@ -347,13 +347,13 @@ impl Connections {
             let known = Arc::clone(known);
             self.sessions.dispose(&known, Some(epoch));
         }
-        let shard = self.common.shard_of(client);
+        let summary = self.common.summaries.of(self.common.shard_of(client));
         let role = if link.is_some() {
             Role::Proxy
         } else {
             Role::Clean
         };
-        let mailbox = Arc::new(Mailbox::connected(client.clone(), shard, role, epoch));
+        let mailbox = Arc::new(Mailbox::connected(client.clone(), summary, role, epoch));
         {
             let mut state = mailbox.lock();
             mailbox.attach(&mut state, epoch, Box::new(connection));

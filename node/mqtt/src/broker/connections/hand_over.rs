@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use tokio::task::coop::consume_budget;
 use umbel_core::ids::{ClientId, ShardId};
 
 use super::Connections;
@@ -19,8 +20,11 @@ impl Connections {
     ) -> usize {
         *self.other_servers.lock() = servers;
         let mut connected = Vec::new();
-        self.connected
-            .for_each(|mailbox| connected.push((Arc::clone(mailbox), mailbox.epoch())));
+        for mailbox in self.connected.iter() {
+            consume_budget().await;
+            let epoch = mailbox.epoch();
+            connected.push((mailbox, epoch));
+        }
         let steps_a_second = 1_000 / BATCH_INTERVAL.as_millis().max(1);
         let step = usize::try_from(u128::from(rate).div_ceil(steps_a_second))
             .unwrap_or(usize::MAX)
@@ -29,6 +33,7 @@ impl Connections {
         let mut steps = connected.chunks(step).peekable();
         while let Some(some) = steps.next() {
             for (mailbox, epoch) in some {
+                consume_budget().await;
                 // Skip connections that were taken over meanwhile.
                 let is_same = mailbox.epoch() == *epoch;
                 sent += usize::from(is_same && mailbox.evict(*epoch, Eviction::Moved));
@@ -51,11 +56,13 @@ impl Connections {
         let _only_step = self.shedding.try_lock().ok()?;
         *self.other_servers.lock() = servers;
         let mut oldest = Vec::new();
-        self.connected.for_each(|mailbox| {
-            if let Some(connection) = &mailbox.lock().connection {
-                oldest.push((connection.since, Arc::clone(mailbox), mailbox.epoch()));
+        for mailbox in self.connected.iter() {
+            consume_budget().await;
+            let state = mailbox.lock();
+            if let Some(connection) = &state.connection {
+                oldest.push((connection.since, Arc::clone(&mailbox), mailbox.epoch()));
             }
-        });
+        }
         if count < oldest.len() {
             oldest.select_nth_unstable_by_key(count, |(since, ..)| *since);
             oldest.truncate(count);

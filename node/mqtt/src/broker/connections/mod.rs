@@ -62,7 +62,7 @@ pub(crate) struct Connections {
 impl Connections {
     /// Also creates the session and routing layers.
     pub(super) fn new(common: Arc<Common>) -> Arc<Self> {
-        let connected = Arc::<Mailboxes>::default();
+        let connected = Arc::new(Mailboxes::new(common.ledger.shards()));
         let sessions = Sessions::new(Arc::clone(&common), Arc::clone(&connected));
         Arc::new_cyclic(|this| Self {
             backpressure: backpressure::Backpressure::new(Arc::clone(&common)),

@@ -10,6 +10,7 @@ use umbel_actors::tasks::{Next, Task};
 use umbel_core::ids::ClientId;
 
 use super::Connections;
+use crate::broker::resend::BACKOFF;
 
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits a node to 1,280 devices per second.
@@ -39,7 +40,11 @@ impl Connections {
                 return Next::Scheduled;
             };
             let (due, device) = check.clone();
-            if due > Instant::now() || requested == RESENDS_PER_ROUND_MAX {
+            if due > Instant::now() {
+                // A device that is added meanwhile is due after the first delay.
+                return Next::After((due - Instant::now()).clamp(ROUND_INTERVAL, BACKOFF.first));
+            }
+            if requested == RESENDS_PER_ROUND_MAX {
                 break;
             }
             let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {

@@ -60,17 +60,15 @@ impl Connections {
 
     /// Reattaches proxies to the current shard owners.
     fn follow_owners(self: &Arc<Self>, seen: &mut ObservedCluster) {
-        let mut has_moved = false;
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
             let owner = self.common.nodes.owner(shard);
             let before = match owner {
                 Some(owner) => seen.owners.insert(shard, owner),
-                None => continue,
+                None => seen.owners.remove(&shard),
             };
-            has_moved |= before != owner;
-        }
-        if has_moved || seen.ticks >= RECONCILE_TICKS {
-            self.attach_moved();
+            if owner.is_some() && before != owner {
+                self.attach_moved(shard);
+            }
         }
     }
 

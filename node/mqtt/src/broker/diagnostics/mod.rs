@@ -84,7 +84,7 @@ impl Broker {
         (me, answer)
     }
 
-    /// Scans all sessions, like a metrics scrape.
+    /// Scans all sessions. Call it on a blocking thread.
     fn backlogs(&self) -> Vec<Backlog> {
         let mut all = Vec::new();
         let mut look = |mailbox: &Mailbox, is_connected| {
@@ -104,9 +104,9 @@ impl Broker {
                 look(mailbox, true);
             }
         });
-        self.sessions
-            .homes
-            .for_each(|home| look(home, home.is_connected()));
+        for home in self.sessions.homes.iter() {
+            look(&home, home.is_connected());
+        }
         all.sort_by_key(|backlog| Reverse(backlog.queued));
         all.truncate(BACKLOGS_MAX);
         all

@@ -15,6 +15,7 @@ mod eviction;
 mod reauthorize;
 mod remainder;
 mod state;
+mod summary;
 mod table;
 
 use std::{
@@ -28,7 +29,7 @@ use std::{
     task::Waker,
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use umbel_core::{
     device::Kind,
@@ -44,6 +45,7 @@ pub(crate) use self::{
     delivered::EnqueueResult,
     eviction::Eviction,
     remainder::{DetachedConnection, EndedSession},
+    summary::{LinkProgress, ShardSummary, StateGuard, Summaries},
     table::{Locked, Mailboxes},
 };
 use crate::peer::ListenerId;
@@ -108,7 +110,7 @@ pub(crate) enum Inbound {
 #[derive(Debug)]
 pub(crate) struct Mailbox {
     client: ClientId,
-    shard: ShardId,
+    summary: Arc<ShardSummary>,
     role: Role,
     /// Durable session only: the term in which this node loaded it. It writes in no other term.
     term: Term,
@@ -161,20 +163,20 @@ impl Mailbox {
     /// Creates the mailbox of a connection: a clean session or a proxy.
     pub(crate) fn connected(
         client: ClientId,
-        shard: ShardId,
+        summary: Arc<ShardSummary>,
         role: Role,
         epoch: SessionEpoch,
     ) -> Self {
         Self {
             epoch: AtomicU64::new(epoch.0),
-            ..Self::new(client, shard, role, 1)
+            ..Self::new(client, summary, role, 1)
         }
     }
 
     /// Creates an offline durable session whose sequence numbers start at `first`.
     pub(crate) fn durable(
         client: ClientId,
-        shard: ShardId,
+        summary: Arc<ShardSummary>,
         term: Term,
         began: SessionEpoch,
         first: u64,
@@ -182,14 +184,14 @@ impl Mailbox {
         Self {
             term,
             began,
-            ..Self::new(client, shard, Role::Durable, first)
+            ..Self::new(client, summary, Role::Durable, first)
         }
     }
 
-    fn new(client: ClientId, shard: ShardId, role: Role, first: u64) -> Self {
+    fn new(client: ClientId, summary: Arc<ShardSummary>, role: Role, first: u64) -> Self {
         Self {
             client,
-            shard,
+            summary,
             role,
             term: Term::default(),
             began: SessionEpoch::default(),
@@ -223,8 +225,8 @@ impl Mailbox {
         &self.client
     }
 
-    pub(crate) const fn shard(&self) -> ShardId {
-        self.shard
+    pub(crate) fn shard(&self) -> ShardId {
+        self.summary.shard
     }
 
     pub(crate) const fn term(&self) -> Term {
@@ -254,13 +256,9 @@ impl Mailbox {
         self.connected.load(Ordering::Acquire)
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Locks the state if `epoch` is the current connection and the session has not ended.
-    pub(crate) fn lock_as(&self, epoch: SessionEpoch) -> Option<MutexGuard<'_, State>> {
-        let state = self.state.lock();
+    pub(crate) fn lock_as(&self, epoch: SessionEpoch) -> Option<StateGuard<'_>> {
+        let state = self.lock();
         (self.epoch() == epoch && !state.ended).then_some(state)
     }
 
@@ -344,7 +342,7 @@ impl Mailbox {
     /// Ends the session. Returns its subscriptions, to be removed from the router, and its
     /// memory-only messages. An open connection notices on its next poll.
     pub(crate) fn end(&self, superseded_by: Option<SessionEpoch>) -> EndedSession {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         state.ended = true;
         self.connected.store(false, Ordering::Release);
         if let Some(epoch) = superseded_by {
@@ -371,7 +369,7 @@ impl Mailbox {
 
     /// Evicts the connection if it has this or an older epoch.
     pub(crate) fn evict(&self, epoch: SessionEpoch, eviction: Eviction) -> bool {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         if self.epoch() > epoch || state.connection.is_none() {
             return false;
         }
@@ -384,7 +382,7 @@ impl Mailbox {
     /// error, when it has.
     pub(crate) fn request_catch_up(&self, epoch: SessionEpoch) -> Option<oneshot::Receiver<()>> {
         let (asked, read) = oneshot::channel();
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         if self.epoch() != epoch || state.connection.is_none() {
             return None;
         }
@@ -395,7 +393,7 @@ impl Mailbox {
 
     /// Queues a message for the client.
     pub(crate) fn deliver(&self, delivery: Delivery, common: &Common) -> EnqueueResult {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         if let Some(kept) = state.take_backfill_duplicate(&delivery) {
             return EnqueueResult::Duplicate(kept);
         }
@@ -477,7 +475,7 @@ impl Mailbox {
         cost: usize,
         outcome: Result<(), ProposeError>,
     ) -> bool {
-        let mut state = self.state.lock();
+        let mut state = self.lock();
         if state.ended {
             return false;
         }

@@ -1,7 +1,7 @@
 //! A lock-striped map from client ID to mailbox.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     ops::Bound,
     sync::{
         Arc,
@@ -14,8 +14,11 @@ use umbel_core::ids::{ClientId, ShardId};
 
 use super::Mailbox;
 
-/// Number of lock stripes. Independent of shards, so that clients of one shard need not contend.
-const STRIPES: u16 = 64;
+/// Minimum number of lock stripes. The number is a multiple of the shards, so that each stripe
+/// holds clients of one shard.
+const STRIPES_MIN: u16 = 64;
+/// Mailboxes that an iterator reads under one lock.
+const PAGE: usize = 128;
 
 type Stripe = BTreeMap<ClientId, Arc<Mailbox>>;
 
@@ -23,19 +26,7 @@ type Stripe = BTreeMap<ClientId, Arc<Mailbox>>;
 pub(crate) struct Mailboxes {
     stripes: Box<[Mutex<Stripe>]>,
     count: AtomicUsize,
-    /// Number of proxies.
-    windows: AtomicUsize,
-}
-
-impl Default for Mailboxes {
-    fn default() -> Self {
-        let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
-        Self {
-            stripes,
-            count: AtomicUsize::new(0),
-            windows: AtomicUsize::new(0),
-        }
-    }
+    shards: u16,
 }
 
 /// A locked stripe. Hold it while deciding which session a client has.
@@ -45,6 +36,17 @@ pub(crate) struct Locked<'a> {
 }
 
 impl Mailboxes {
+    pub(crate) fn new(shards: u16) -> Self {
+        let shards = shards.max(1);
+        Self {
+            stripes: (0..STRIPES_MIN.next_multiple_of(shards))
+                .map(|_| Mutex::default())
+                .collect(),
+            count: AtomicUsize::new(0),
+            shards,
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
@@ -64,42 +66,53 @@ impl Mailboxes {
     /// Up to `limit` sessions after a client id, in the order of their ids.
     pub(crate) fn page(&self, after: Option<&ClientId>, limit: usize) -> Vec<Arc<Mailbox>> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut page = Vec::new();
+        let mut page = BTreeMap::new();
         for stripe in &self.stripes {
             let stripe = stripe.lock();
-            let found = stripe
-                .range::<ClientId, _>((from, Bound::Unbounded))
-                .take(limit);
-            page.extend(found.map(|(_, mailbox)| Arc::clone(mailbox)));
-        }
-        page.sort_unstable_by(|one, other| one.client().cmp(other.client()));
-        page.truncate(limit);
-        page
-    }
-
-    /// Visits every session, one stripe at a time.
-    pub(crate) fn for_each(&self, mut visit: impl FnMut(&Arc<Mailbox>)) {
-        for stripe in &self.stripes {
-            stripe.lock().values().for_each(&mut visit);
-        }
-    }
-
-    /// Visits every proxy. Skips the scan if there are none.
-    pub(crate) fn for_each_proxy(&self, mut visit: impl FnMut(&Arc<Mailbox>)) {
-        if self.windows.load(Ordering::Acquire) > 0 {
-            self.for_each(|mailbox| {
-                if mailbox.is_proxy() {
-                    visit(mailbox);
+            for (client, mailbox) in stripe.range::<ClientId, _>((from, Bound::Unbounded)) {
+                page.insert(client.clone(), Arc::clone(mailbox));
+                if page.len() > limit && page.pop_last().is_some_and(|(last, _)| last == *client) {
+                    break;
                 }
-            });
+            }
+        }
+        page.into_values().collect()
+    }
+
+    /// Visits every session without yielding. See [`Self::iter`].
+    pub(crate) fn for_each(&self, mut visit: impl FnMut(&Arc<Mailbox>)) {
+        for mailbox in self.iter() {
+            visit(&mailbox);
+        }
+    }
+
+    /// Iterates without holding a lock between items, so the caller can yield. Sessions that are
+    /// added or removed meanwhile may or may not appear.
+    pub(crate) fn iter(&self) -> Scan<'_> {
+        self.scan(0, 1)
+    }
+
+    /// Like [`Self::iter`], for the clients of one shard.
+    pub(crate) fn of_shard(&self, shard: ShardId) -> Scan<'_> {
+        self.scan(shard.0, self.shards)
+    }
+
+    fn scan(&self, first: u16, step: u16) -> Scan<'_> {
+        Scan {
+            table: self,
+            stripe: first.into(),
+            step: step.into(),
+            after: Bound::Unbounded,
+            page: VecDeque::new(),
         }
     }
 
     fn stripe(&self, client: &ClientId) -> &Mutex<Stripe> {
-        let index = usize::from(ShardId::for_key(client.as_str(), STRIPES).0);
-        self.stripes.get(index).unwrap_or_else(|| {
-            unreachable!("a hash modulo {STRIPES} is below {STRIPES}") // the number of stripes is a constant
-        })
+        let stripes = STRIPES_MIN.next_multiple_of(self.shards);
+        let index = usize::from(ShardId::for_key(client.as_str(), stripes).0);
+        self.stripes
+            .get(index)
+            .unwrap_or_else(|| unreachable!("a hash modulo {stripes} is below {stripes}"))
     }
 }
 
@@ -111,19 +124,47 @@ impl Locked<'_> {
 
     /// Inserts or replaces a session.
     pub(crate) fn insert(&mut self, mailbox: Arc<Mailbox>) {
-        let Mailboxes { count, windows, .. } = self.table;
-        windows.fetch_add(mailbox.is_proxy().into(), Ordering::AcqRel);
-        match self.stripe.insert(mailbox.client().clone(), mailbox) {
-            Some(before) => windows.fetch_sub(before.is_proxy().into(), Ordering::AcqRel),
-            None => count.fetch_add(1, Ordering::Relaxed),
-        };
+        if self
+            .stripe
+            .insert(mailbox.client().clone(), mailbox)
+            .is_none()
+        {
+            self.table.count.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     pub(crate) fn remove(&mut self, client: &ClientId) -> Option<Arc<Mailbox>> {
         let removed = self.stripe.remove(client)?;
-        let Mailboxes { count, windows, .. } = self.table;
-        count.fetch_sub(1, Ordering::Relaxed);
-        windows.fetch_sub(removed.is_proxy().into(), Ordering::AcqRel);
+        self.table.count.fetch_sub(1, Ordering::Relaxed);
         Some(removed)
+    }
+}
+
+/// See [`Mailboxes::iter`].
+pub(crate) struct Scan<'a> {
+    table: &'a Mailboxes,
+    stripe: usize,
+    step: usize,
+    after: Bound<ClientId>,
+    page: VecDeque<Arc<Mailbox>>,
+}
+
+impl Iterator for Scan<'_> {
+    type Item = Arc<Mailbox>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.page.is_empty() {
+            let stripe = self.table.stripes.get(self.stripe)?.lock();
+            let rest = stripe.range::<ClientId, _>((self.after.as_ref(), Bound::Unbounded));
+            self.page
+                .extend(rest.take(PAGE).map(|(_, mailbox)| Arc::clone(mailbox)));
+            if let Some(last) = self.page.get(PAGE - 1) {
+                self.after = Bound::Excluded(last.client().clone());
+            } else {
+                self.after = Bound::Unbounded;
+                self.stripe += self.step;
+            }
+        }
+        self.page.pop_front()
     }
 }

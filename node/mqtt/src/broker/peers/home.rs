@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    ids::{ClientId, SessionEpoch},
+    ids::{ClientId, SessionEpoch, ShardId},
     message::{Message, Qos},
     policy::ReceiveRules,
 };
@@ -79,6 +79,37 @@ pub struct SubscriptionRequest {
     pub retained_if_new: bool,
 }
 
+/// Sums of hashes of [`ProxyProgress`], in buckets by generation. A gateway and an owner have the
+/// same sum unless a push or an acknowledgment is in flight or lost. The hash is part of the protocol.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProgressDigest([u32; 32]);
+
+impl ProgressDigest {
+    /// Adds a proxy's progress, or removes it if it was added before.
+    pub(crate) fn toggle(&mut self, generation: u64, messages: u64, acks: u64) {
+        let hash = [generation, messages, acks]
+            .into_iter()
+            .fold(1_u64, |hash, value| {
+                let product = (hash ^ value)
+                    .wrapping_add(1)
+                    .wrapping_mul(0x9e37_79b9_7f4a_7c15);
+                product ^ (product >> 29)
+            });
+        if let Some(sum) = self.0.get_mut(Self::bucket(generation)) {
+            *sum ^= (hash >> 32) as u32;
+        }
+    }
+
+    /// Whether the digests differ in the bucket of this generation.
+    pub(crate) fn differs_at(&self, other: &Self, generation: u64) -> bool {
+        self.0.get(Self::bucket(generation)) != other.0.get(Self::bucket(generation))
+    }
+
+    const fn bucket(generation: u64) -> usize {
+        (generation % 32) as usize
+    }
+}
+
 /// The progress of a proxy, for reconciliation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ProxyProgress {
@@ -107,6 +138,8 @@ pub enum SessionRequest {
     Hold(Vec<ProxyProgress>),
     /// Like `Attach`, for a member of a shared subscription. Since 0.4.
     AttachWithPolicy(Box<Attach>, ReceiveRules),
+    /// Requests the digests of the sessions that are attached to the sender. Since 0.4.
+    Digests(Vec<ShardId>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -130,6 +163,8 @@ pub enum SessionResponse {
     Full,
     /// The session has a shared subscription: attach with the policy. Since 0.4.
     NeedsPolicy,
+    /// One digest for each requested shard. Since 0.4.
+    Digests(Vec<ProgressDigest>),
 }
 
 /// The outcome of a durable operation.

@@ -44,6 +44,15 @@ pub enum RouteUpdate {
         /// The term of the matching `Open`.
         term: Term,
     },
+    /// Adds or removes the filters that clients have on their own configured device topics. Since release 0.4.
+    DeviceFilter {
+        dest: Dest,
+        /// Has `+` in place of the client ID.
+        filter: String,
+        /// The level of the client ID, from 0.
+        client_level: u8,
+        is_present: bool,
+    },
 }
 
 /// One message of a node's subscription stream to a peer. A peer that misses one requests a full
@@ -131,7 +140,7 @@ pub enum Picked {
 }
 
 /// The scope of delivery to a device's subscriptions to its own topics.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnTopicScope {
     /// None: the topic belongs to no device, or another node delivers to it.
     #[default]
@@ -140,6 +149,16 @@ pub enum OwnTopicScope {
     Everywhere,
     /// Only a clean session that is connected to the receiver.
     Here,
+    /// Like `Everywhere`, for a configured device topic. Since release 0.4.
+    Relay(Arc<Relay>),
+}
+
+/// A request to a client's owner to forward a message to the client's gateway.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Relay {
+    pub client: ClientId,
+    /// Gateways to which the sender delivers directly.
+    pub except: Vec<NodeId>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -176,6 +195,10 @@ pub enum RouteRequest {
         /// The shards that the receiver must own.
         shards: Vec<ShardId>,
     },
+    /// Several [`Self::RetainedPage`] requests. Since release 0.4.
+    RetainedPages(Vec<RetainedPageRequest>),
+    /// Polls a delivery that is [in progress](RouteResponse::InProgress). Since release 0.4.
+    AwaitDelivery(MessageId),
 }
 
 /// The result of a delivery.
@@ -213,6 +236,10 @@ pub enum RouteResponse {
     /// The result of storing a retained message.
     Kept(DeliveryOutcome),
     RetainedPage(RetainedPage),
+    /// The pages of the first requests, as many as fit. Since release 0.4.
+    RetainedPages(Vec<RetainedPage>),
+    /// The message is a running broadcast, or waits for one. Since release 0.4.
+    InProgress,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

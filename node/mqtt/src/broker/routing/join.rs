@@ -3,33 +3,35 @@
 
 use std::sync::Arc;
 
-use umbel_core::topic::Filter;
+use umbel_core::{cluster::Release, topic::Filter};
 
 use super::Routing;
-use crate::broker::{
-    mailbox::{Mailbox, Options},
-    ticket::Pending,
-};
+use crate::broker::mailbox::{Mailbox, Options};
 
 impl Routing {
-    /// Adds or updates a subscription. Completes when every connected node knows it, or after a
-    /// short timeout. Messages published on those nodes then reach this one. May be called under
-    /// the mailbox's lock.
+    /// Adds or updates a subscription. Other nodes learn of it [later](Self::wait_for_propagation).
+    /// May be called under the mailbox's lock.
     pub(crate) fn add_subscription(
         &self,
         filter: &Filter,
         mailbox: &Arc<Mailbox>,
         options: Options,
-    ) -> Pending {
-        let is_new = self.router.insert(filter, mailbox, options);
-        let known = self.advertise(filter, mailbox, is_new);
+    ) {
+        let common = &self.common;
+        let client_level = common
+            .config
+            .device_topics
+            .client_level(filter, mailbox.client())
+            .filter(|_| !common.is_standalone() && common.nodes.oldest_release() >= Release::V0_4);
+        if self.router.insert(filter, mailbox, options, client_level) {
+            self.advertise(filter, mailbox, client_level);
+        }
         self.refresh_group(filter, mailbox);
-        known
     }
 
     pub(crate) fn remove_subscription(&self, filter: &Filter, mailbox: &Arc<Mailbox>) {
-        if self.router.remove(filter, mailbox.client()) {
-            self.withdraw(filter, mailbox);
+        if let Some(removed) = self.router.remove(filter, mailbox.client()) {
+            self.withdraw(filter, mailbox, removed.client_level);
             self.refresh_group(filter, mailbox);
         }
     }

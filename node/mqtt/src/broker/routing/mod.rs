@@ -5,6 +5,7 @@
 //! shared subscription ([`share`]), and to the nodes in [`routes`]. The session layer above
 //! [registers](Routing::add_subscription) subscriptions and provides the [`Queues`].
 
+mod broadcast;
 mod join;
 mod publish;
 mod retained;
@@ -40,6 +41,7 @@ pub(crate) struct Routing {
     pub(super) router: router::Router,
     pub(super) retained: retained::RetainedStore,
     routes: routes::Routes,
+    pub(super) broadcasts: broadcast::Broadcasts,
     pub(super) lent: share::SharedBackups,
     /// A client subscribed to this node's status topics.
     status_asked: AtomicBool,
@@ -69,12 +71,14 @@ impl Routing {
                 Arc::clone(&common.ledger),
                 quota,
                 !common.is_standalone(),
+                Arc::clone(&common.summaries.sweep_trigger),
             ),
             routes: routes::Routes::new(&common),
             common,
             connected,
             queues,
             router: router::Router::default(),
+            broadcasts: broadcast::Broadcasts::default(),
             lent: share::SharedBackups::default(),
             status_asked: AtomicBool::new(false),
             this: Weak::clone(this),
@@ -92,7 +96,8 @@ impl Routing {
                 let reply = self.apply_advertisement(from, &advertisement);
                 Box::pin(std::future::ready(Ok(reply)))
             },
-            RouteRequest::Deliver(deliver) => self.handle_deliver(from, &deliver),
+            RouteRequest::Deliver(deliver) => self.handle_delivery_request(from, &deliver),
+            RouteRequest::AwaitDelivery(id) => self.poll_delivery(from, id),
             RouteRequest::Pick(pick) => self.handle_pick(from, &pick),
             RouteRequest::Retain {
                 message,
@@ -110,6 +115,10 @@ impl Routing {
             RouteRequest::RetainedPage(asked) => {
                 let page = self.retained_page(&asked);
                 Box::pin(std::future::ready(Ok(RouteResponse::RetainedPage(page))))
+            },
+            RouteRequest::RetainedPages(requests) => {
+                let pages = self.retained_pages(&requests);
+                Box::pin(std::future::ready(Ok(RouteResponse::RetainedPages(pages))))
             },
             RouteRequest::ClearRetained { client, shards } => {
                 let cleared = Arc::clone(self).clear_local(client, shards);

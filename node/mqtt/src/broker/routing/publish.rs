@@ -101,20 +101,13 @@ impl Routing {
             };
         }
         let message = Arc::new(message);
-        let mut batch = self.batch(patience);
         let matched = if receivers.is_empty() {
             Outcome::NoMatch
         } else {
             Outcome::Done
         };
-        for receiver in receivers {
-            self.enqueue_for(&message, receiver, &mut batch);
-        }
-        let committed = if batch.is_empty() {
-            Pending::Ready(matched)
-        } else {
-            batch.commit()
-        };
+        let committed =
+            Pending::Ready(matched).and(self.enqueue_all(&message, receivers, patience).all());
         let shared = self.share(&message, shared, patience, matched);
         committed.and(shared).and(retained)
     }
@@ -124,16 +117,17 @@ impl Routing {
         Batch::new(self.queues.upgrade(), patience)
     }
 
-    /// Queues a message for one receiver, and adds its row to the batch if needed.
+    /// Queues a message for one receiver, and adds its row to the batch if needed. Returns false if
+    /// the session is offline or has ended, and did not take the message.
     pub(super) fn enqueue_for(
         &self,
         message: &Arc<Message>,
         receiver: Receiver,
         batch: &mut Batch,
-    ) {
+    ) -> bool {
         let mailbox = Arc::clone(&receiver.mailbox);
         let delivery = self.delivery_for(message, receiver);
-        batch.offer_or_report(&mailbox, delivery, &self.common);
+        batch.offer_or_report(&mailbox, delivery, &self.common)
     }
 
     /// Builds the delivery of a message for one receiver.

@@ -4,10 +4,10 @@
 //! so limits include pending writes. The index also holds the message until it is committed.
 //! Otherwise a client that subscribes between routing and the commit would miss it.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use parking_lot::RwLock;
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 use umbel_core::{
     ids::{ClientId, ShardId},
     message::Message,
@@ -61,6 +61,9 @@ impl Entry {
 #[derive(Debug)]
 struct Inner {
     index: RetainedIndex<Entry>,
+    /// The topics of the messages that expire, by time.
+    expiries: BTreeSet<(Timestamp, String)>,
+    sweep_trigger: Arc<Notify>,
     bytes: u64,
     version: u64,
     /// Time of the last purge. Limits the rate of purges while a quota is exceeded.
@@ -94,9 +97,16 @@ pub(crate) struct Change {
 }
 
 impl RetainedStore {
-    pub(crate) fn new(ledger: Arc<dyn Ledger>, quota: Quota, names_writers: bool) -> Self {
+    pub(crate) fn new(
+        ledger: Arc<dyn Ledger>,
+        quota: Quota,
+        names_writers: bool,
+        sweep_trigger: Arc<Notify>,
+    ) -> Self {
         let inner = Inner {
             index: RetainedIndex::new(),
+            expiries: BTreeSet::new(),
+            sweep_trigger,
             bytes: 0,
             version: 0,
             purged_at: Timestamp::default(),
@@ -142,6 +152,9 @@ impl RetainedStore {
         let write = self.row(message);
         inner.version += 1;
         inner.writers.record(message, Instant::now());
+        if inner.writers.may_forget(Instant::now()) {
+            inner.sweep_trigger.notify_one();
+        }
         let shard = self.shard(&message.topic);
         let receipt = match self.ledger.term(shard) {
             Some(term) => self.ledger.propose(shard, term, vec![write]),
@@ -198,22 +211,27 @@ impl RetainedStore {
         let age = now.since(message.received_at);
         inner.writers.record_recovered(message, age, Instant::now());
         if message.payload.is_empty() {
+            inner.sweep_trigger.notify_one();
             return false;
         }
         inner.insert(&message.topic, Entry::committed(message, 0));
         true
     }
 
-    /// Removes the topics of a shard that this node no longer owns.
-    pub(crate) fn unload_shard(&self, shard: ShardId) {
-        let shards = self.ledger.shards();
+    /// Removes a lost shard's topics from the slice after `after`. Returns the cursor of the next slice.
+    pub(crate) fn unload_shard(&self, shard: ShardId, after: &str) -> Option<String> {
         let mut inner = self.inner.write();
-        let gone = inner
-            .index
-            .remove_if(|topic, _| ShardId::for_key(topic, shards) == shard);
-        for entry in gone {
-            inner.release(&entry);
+        let slice: Vec<_> = inner.index.topics_after(after).take(SCAN_STEPS).collect();
+        let next = slice.get(SCAN_STEPS - 1).copied().map(str::to_owned);
+        let lost: Vec<_> = slice
+            .into_iter()
+            .filter(|topic| self.shard(topic) == shard)
+            .map(str::to_owned)
+            .collect();
+        for topic in lost {
+            inner.remove(&topic);
         }
+        next
     }
 
     /// Returns the latest message for a new subscriber, even if uncommitted. Existing subscribers
@@ -279,38 +297,19 @@ impl RetainedStore {
         (topics, next.map(str::to_owned))
     }
 
-    /// Removes expired messages after a topic. Returns the next cursor, if any, and the number of
-    /// expired messages left for later.
-    pub(crate) fn sweep(&self, after: Option<&str>, now: Timestamp) -> (Option<String>, usize) {
-        self.delete_tombstones();
-        let Ok(all) = Filter::parse("#", &umbel_core::topic::Limits::default()) else {
-            return (None, 0);
-        };
-        let limit = ScanLimit {
-            matches: usize::MAX,
-            steps: SWEEP_STEPS,
-        };
-        let mut expired = Vec::new();
-        let next = {
-            let inner = self.inner.read();
-            let next = inner.index.scan(&all, after, limit, |topic, entry| {
-                if entry.expires_at.is_some_and(|at| at <= now) {
-                    expired.push(topic.to_owned());
-                }
-            });
-            next.map(str::to_owned)
-        };
-        if expired.is_empty() {
-            return (next, 0);
+    /// Returns the time from which a sweep has work.
+    pub(crate) fn next_sweep(&self) -> Option<Timestamp> {
+        let inner = self.inner.read();
+        if inner.writers.may_forget(Instant::now()) {
+            return Some(Timestamp::default());
         }
-        let rest = expired.split_off(expired.len().min(PURGE_MAX));
-        self.remove_expired(&mut self.inner.write(), expired, now);
-        let after = if rest.is_empty() {
-            next
-        } else {
-            after.map(str::to_owned).or_else(|| Some(String::new()))
-        };
-        (after, rest.len())
+        inner.expiries.first().map(|(at, _)| *at)
+    }
+
+    /// Removes expired messages. Returns the number of those that it found and left for later.
+    pub(crate) fn sweep(&self, now: Timestamp) -> usize {
+        self.delete_tombstones();
+        self.purge(&mut self.inner.write(), now)
     }
 
     /// Deletes tombstones that are no longer needed to reject late messages.
@@ -363,31 +362,25 @@ impl RetainedStore {
         inner.usage.admit(&holder, sizes, self.quota.client)
     }
 
-    /// Removes up to `PURGE_MAX` expired messages.
-    fn purge(&self, inner: &mut Inner, now: Timestamp) {
-        let mut expired = Vec::new();
-        if let Ok(all) = Filter::parse("#", &umbel_core::topic::Limits::default()) {
-            let limit = ScanLimit {
-                matches: usize::MAX,
-                steps: usize::MAX,
-            };
-            inner.index.scan(&all, None, limit, |topic, entry| {
-                if entry.expires_at.is_some_and(|at| at <= now) {
-                    expired.push(topic.to_owned());
-                }
-            });
-        }
-        expired.truncate(PURGE_MAX);
-        self.remove_expired(inner, expired, now);
+    /// Removes up to `PURGE_MAX` expired messages. Returns the number of further ones that it found.
+    fn purge(&self, inner: &mut Inner, now: Timestamp) -> usize {
+        let mut expired = inner
+            .expiries
+            .iter()
+            .take(SWEEP_STEPS)
+            .take_while(|(at, _)| *at <= now)
+            .map(|(_, topic)| topic)
+            .filter(|topic| self.ledger.term(self.shard(topic)).is_some());
+        let first = expired.by_ref().take(PURGE_MAX).cloned().collect();
+        let rest = expired.count();
+        self.remove_expired(inner, first);
+        rest
     }
 
     /// A failed deletion leaves an invisible row, until the next start or the topic's next message.
-    fn remove_expired(&self, inner: &mut Inner, topics: Vec<String>, now: Timestamp) {
+    fn remove_expired(&self, inner: &mut Inner, topics: Vec<String>) {
         for topic in topics {
-            let expires_at = inner.index.get(&topic).and_then(|entry| entry.expires_at);
-            let is_still_so = expires_at.is_some_and(|at| at <= now);
-            let term = self.ledger.term(self.shard(&topic));
-            if let Some(term) = term.filter(|_| is_still_so) {
+            if let Some(term) = self.ledger.term(self.shard(&topic)) {
                 inner.remove(&topic);
                 let shard = self.shard(&topic);
                 let write = Write::delete(Table::Retained, topic.into_bytes());
@@ -434,12 +427,19 @@ impl Inner {
         self.remove(topic);
         entry.holder = entry.holder.map(|id| self.usage.add(id, entry.bytes));
         self.bytes += entry.bytes;
+        if let Some(at) = entry.expires_at {
+            self.expiries.insert((at, topic.to_owned()));
+            self.sweep_trigger.notify_one();
+        }
         self.index.insert(topic, entry);
     }
 
     fn remove(&mut self, topic: &str) {
         if let Some(gone) = self.index.remove(topic) {
             self.release(&gone);
+            if let Some(at) = gone.expires_at {
+                self.expiries.remove(&(at, topic.to_owned()));
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! The share of the retained store that each client uses on this node.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use umbel_core::{
     ids::ClientId,
@@ -43,7 +43,7 @@ pub(super) fn is_trusted(message: &Message, trusted: &TrustedNames) -> bool {
 
 /// Usage by holder. Holders without messages have no entry.
 #[derive(Debug, Default)]
-pub(super) struct Usage(HashMap<ClientId, Amount>);
+pub(super) struct Usage(BTreeMap<ClientId, Amount>);
 
 impl Usage {
     /// Counts a message. Returns the stored ID, so that all messages of a client share one allocation.

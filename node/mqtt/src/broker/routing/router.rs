@@ -34,11 +34,13 @@ pub(crate) struct Receiver {
 }
 
 #[derive(Debug)]
-struct Target {
+pub(super) struct Target {
     mailbox: Arc<Mailbox>,
     options: Options,
     /// The filter covers the topics of the client's own device.
     is_own: bool,
+    /// The level of the client ID, if the filter is advertised as a configured device topic.
+    pub(super) client_level: Option<u8>,
     /// The filter, for a shared subscription.
     shared: Option<Arc<Filter>>,
 }
@@ -112,23 +114,41 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    /// Adds a subscription. Returns false if it only replaced the options of an existing one.
-    pub(crate) fn insert(&self, filter: &Filter, mailbox: &Arc<Mailbox>, options: Options) -> bool {
-        let target = Target {
+    /// Adds a subscription. Returns false if it only replaced the options of an existing one, which
+    /// keeps its `client_level`.
+    pub(crate) fn insert(
+        &self,
+        filter: &Filter,
+        mailbox: &Arc<Mailbox>,
+        options: Options,
+        client_level: Option<u8>,
+    ) -> bool {
+        let target = |client_level: Option<u8>| Target {
             mailbox: Arc::clone(mailbox),
             options,
-            is_own: filter.is_own(mailbox.client()),
+            // Publishers compute the shard of a durable session, so it needs no relay.
+            is_own: filter.is_own(mailbox.client())
+                || client_level.is_some() && !mailbox.is_durable(),
+            client_level,
             shared: filter.group().map(|_| Arc::new(filter.clone())),
         };
-        let client = mailbox.client().clone();
-        let replaced = self.trie.write().insert(filter, client, target);
-        replaced.is_none()
+        let new = target(client_level);
+        let mut trie = self.trie.write();
+        let Some(replaced) = trie.insert(filter, mailbox.client().clone(), new) else {
+            return true;
+        };
+        if replaced.client_level != client_level {
+            trie.insert(
+                filter,
+                mailbox.client().clone(),
+                target(replaced.client_level),
+            );
+        }
+        false
     }
 
-    /// Removes a subscription; false if there was none.
-    pub(crate) fn remove(&self, filter: &Filter, client: &ClientId) -> bool {
-        let removed = self.trie.write().remove(filter, client);
-        removed.is_some()
+    pub(super) fn remove(&self, filter: &Filter, client: &ClientId) -> Option<Target> {
+        self.trie.write().remove(filter, client)
     }
 
     /// Subscriptions on this node.

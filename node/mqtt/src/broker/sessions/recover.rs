@@ -89,9 +89,11 @@ impl Sessions {
         self: &Arc<Self>,
         is_known: impl Fn(&ClientId) -> Option<bool>,
     ) -> usize {
-        let mut recovered = Vec::new();
-        self.homes
-            .for_each(|mailbox| recovered.push(mailbox.client().clone()));
+        let mut recovered: Vec<_> = self
+            .homes
+            .iter()
+            .map(|home| home.client().clone())
+            .collect();
         recovered.retain(|client| is_known(client) == Some(false));
         for client in &recovered {
             self.end_durable(client, SessionEpoch::default());
@@ -163,7 +165,7 @@ impl Sessions {
                 };
                 let home = self.get_or_create_session(&client, shard, term);
                 home.lock().subscribe(&filter, options);
-                drop(self.routing.add_subscription(&filter, &home, options));
+                self.routing.add_subscription(&filter, &home, options);
                 subscriptions += 1;
                 true
             },
@@ -253,7 +255,7 @@ impl Sessions {
         let floor = self.homes.floor(shard);
         let home = Arc::new(Mailbox::durable(
             client.clone(),
-            shard,
+            self.common.summaries.of(shard),
             term,
             SessionEpoch::default(),
             floor,
@@ -300,7 +302,11 @@ impl Sessions {
                 let (term, floor) = (self.loaded_term(shard), self.homes.floor(shard));
                 let epoch = SessionEpoch::default();
                 place.insert(Arc::new(Mailbox::durable(
-                    client, shard, term, epoch, floor,
+                    client,
+                    self.common.summaries.of(shard),
+                    term,
+                    epoch,
+                    floor,
                 )));
             }
         }

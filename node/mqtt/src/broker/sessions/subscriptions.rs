@@ -3,7 +3,10 @@
 
 use std::{mem, sync::Arc};
 
-use umbel_core::{ids::SessionEpoch, topic::Filter};
+use umbel_core::{
+    ids::SessionEpoch,
+    topic::{Filter, may_match_retained},
+};
 use umbel_storage::{Table, Write};
 
 use super::Sessions;
@@ -39,7 +42,7 @@ impl Sessions {
         let mut granted = Vec::with_capacity(asked.len());
         let mut replaced = Vec::with_capacity(asked.len());
         let mut owed = Vec::new();
-        let mut known = Pending::Ready(Outcome::Done);
+        let known;
         let kept = {
             let mut state = mailbox.lock_as(epoch)?;
             let mut writes = Vec::new();
@@ -54,11 +57,11 @@ impl Sessions {
                 self.routing.record_status_subscription(&one.filter);
                 // Under the mailbox's lock, so that a session that ends now also removes this
                 // entry.
-                known = known.and(
-                    self.routing
-                        .add_subscription(&one.filter, mailbox, one.options),
-                );
-                if one.retained_if_known || before.is_none() && one.retained_if_new {
+                self.routing
+                    .add_subscription(&one.filter, mailbox, one.options);
+                let wants_retained =
+                    one.retained_if_known || before.is_none() && one.retained_if_new;
+                if wants_retained && may_match_retained(one.filter.pattern()) {
                     let backfill = state.backfill.get_or_insert_default();
                     owed.push(backfill.register(one.filter.clone(), one.options));
                 }
@@ -69,6 +72,9 @@ impl Sessions {
                 }
                 replaced.push((one.filter.clone(), before));
             }
+            known = self
+                .routing
+                .wait_for_propagation(mailbox, replaced.iter().map(|(filter, _)| filter));
             if known.known().is_some() {
                 state.activate_backfill(&mem::take(&mut owed));
             }
@@ -157,7 +163,7 @@ impl Sessions {
         for (filter, options) in before.into_iter().rev() {
             if let Some(options) = options {
                 state.subscribe(&filter, options);
-                drop(self.routing.add_subscription(&filter, mailbox, options));
+                self.routing.add_subscription(&filter, mailbox, options);
             } else {
                 state.unsubscribe(&filter);
                 self.routing.remove_subscription(&filter, mailbox);

@@ -9,18 +9,24 @@ use std::{
     time::Duration,
 };
 
-use umbel_actors::tasks::{Next, Task, TaskResult};
-use umbel_core::{ids::ShardId, share::MemberReadiness, time::Timestamp};
+use tokio::sync::Notify;
+use umbel_actors::{
+    ports::BoxFuture,
+    tasks::{Next, Task, TaskResult, Trigger},
+};
+use umbel_core::{ids::ShardId, time::Timestamp};
 
 use super::{Sessions, offline_members};
 use crate::broker::{
     delivery::cost,
     mailbox::Mailbox,
     metrics::{self, DropReason},
-    outbound::{Outbound, Row},
+    outbound::Row,
 };
 
-/// Interval between passes without a backlog.
+/// Interval between checks while no message expires. Only retained tombstones need them.
+const IDLE_INTERVAL: Duration = Duration::from_mins(1);
+/// Interval between checks while a message will expire. The wall clock can jump to that time.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between passes with a backlog.
@@ -52,41 +58,66 @@ impl Sessions {
                 }
             }));
         }
-        let state = (Weak::clone(&self.this), None);
         Task::new("mqtt_expiry")
-            .every(SWEEP_INTERVAL)
-            .spawn(state, |(sessions, cursor)| {
-                Box::pin(sweep(sessions, cursor))
+            .every(IDLE_INTERVAL)
+            .on(SweepTrigger(Arc::clone(
+                &self.common.summaries.sweep_trigger,
+            )))
+            .spawn(Weak::clone(&self.this), |sessions| {
+                Box::pin(sweep(sessions))
             })
             .detach();
     }
 
-    /// Runs one pass. `after` is the cursor of the retained message scan. Reads the disk.
-    pub(crate) fn sweep(&self, after: &mut Option<String>) -> Backlog {
-        let now = self.common.now();
-        let (mut due, mut away) = (Vec::new(), Vec::new());
-        self.homes.for_each(|home| {
-            if is_due(home, now) {
-                due.push(Arc::clone(home));
-            }
-            if away.len() < offline_members::MEMBERS_PER_PASS_MAX
-                && is_offline_with_shared_rows(home)
-            {
-                away.push(Arc::clone(home));
+    /// Returns the time from which a pass has work.
+    pub(crate) fn next_sweep(&self) -> Option<Timestamp> {
+        let queues = self.common.summaries.iter().filter_map(|summary| {
+            let indexes = summary.indexes.lock();
+            if indexes.offline_members.is_empty() {
+                indexes.expiries.first().map(|(at, _)| *at)
+            } else {
+                Some(Timestamp::default())
             }
         });
-        self.redistribute_offline(away);
-        let (mut read, mut queues) = (0, due.len());
-        for home in due {
+        queues.chain(self.routing.retained.next_sweep()).min()
+    }
+
+    /// Runs one pass. Reads the disk.
+    pub(crate) fn sweep(&self) -> Backlog {
+        let now = self.common.now();
+        let mut due = Vec::new();
+        let mut away = Vec::new();
+        let mut queues = 0;
+        for summary in self.common.summaries.iter() {
+            let indexes = summary.indexes.lock();
+            let expired = indexes.expiries.iter().take_while(|(at, _)| *at <= now);
+            queues += expired.clone().count();
+            due.extend(
+                expired
+                    .take(ROWS_PER_PASS - due.len())
+                    .map(|(_, client)| client.clone()),
+            );
+            let room = offline_members::MEMBERS_PER_PASS_MAX - away.len();
+            away.extend(indexes.offline_members.iter().take(room).cloned());
+        }
+        self.redistribute_offline(
+            away.iter()
+                .filter_map(|client| self.homes.get(client))
+                .collect(),
+        );
+
+        let mut read = 0;
+        for home in due.iter().filter_map(|client| self.homes.get(client)) {
             if read >= ROWS_PER_PASS {
                 break;
             }
             read += self.sweep_queue(&home, false).1;
             queues -= 1;
         }
-        let (next, retained) = self.routing.retained.sweep(after.as_deref(), now);
-        *after = next;
-        Backlog { queues, retained }
+        Backlog {
+            queues,
+            retained: self.routing.retained.sweep(now),
+        }
     }
 
     /// Removes expired messages from a full queue. Returns whether any were removed.
@@ -154,34 +185,34 @@ impl Sessions {
     }
 }
 
-fn is_due(home: &Mailbox, now: Timestamp) -> bool {
-    let mut state = home.lock();
-    let first = state
-        .outbound_if_any()
-        .and_then(|outbound| outbound.first_expiry());
-    first.is_some_and(|at| at <= now)
+/// Fires at most once per [`SWEEP_INTERVAL`].
+struct SweepTrigger(Arc<Notify>);
+
+impl Trigger for SweepTrigger {
+    fn fired(&mut self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            self.0.fired().await
+        })
+    }
 }
 
-/// Returns whether the session is offline and has shared subscription messages.
-fn is_offline_with_shared_rows(home: &Mailbox) -> bool {
-    let has_some = |outbound: &mut Outbound| outbound.has_shared_rows();
-    home.readiness() == MemberReadiness::Offline
-        && home.lock().outbound_if_any().is_some_and(has_some)
-}
-
-async fn sweep(sessions: &Weak<Sessions>, cursor: &mut Option<String>) -> TaskResult {
+async fn sweep(sessions: &Weak<Sessions>) -> TaskResult {
     let Some(sessions) = sessions.upgrade() else {
         return Ok(Next::Stop);
     };
-    let mut after = cursor.take();
-    let pass = umbel_storage::spawn_blocking(move || (sessions.sweep(&mut after), after));
-    let (backlog, next) = pass.await?;
-    let has_more = next.is_some() || backlog != Backlog::default();
-    *cursor = next;
-    metrics::record_backlog(&backlog);
-    Ok(if has_more {
-        Next::After(BACKLOG_INTERVAL)
+    let due = sessions.next_sweep();
+    let backlog = if due.is_some_and(|at| at <= sessions.common.now()) {
+        umbel_storage::spawn_blocking(move || sessions.sweep()).await?
     } else {
-        Next::Scheduled
+        // Resets the grace period of the members that have returned.
+        sessions.redistribute_offline(Vec::new());
+        Backlog::default()
+    };
+    metrics::record_backlog(&backlog);
+    Ok(match due {
+        None => Next::Scheduled,
+        Some(_) if backlog == Backlog::default() => Next::After(SWEEP_INTERVAL),
+        Some(_) => Next::After(BACKLOG_INTERVAL),
     })
 }

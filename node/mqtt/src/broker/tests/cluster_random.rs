@@ -9,6 +9,7 @@ use umbel_core::{ids::ShardId, message::Qos};
 use umbel_storage::Reachability;
 
 use super::{
+    device_topics::config_with,
     fixture::{Client, ServerPacket, V5, ack, connect_as},
     homes::{durable, subscribe},
     net::{SHARDS, TestCluster, message},
@@ -16,6 +17,23 @@ use super::{
 use crate::{close::Close, packet::Packet};
 
 const NODES: u64 = 3;
+const TOPIC: &str = "a/b/c";
+/// Each makes [`TOPIC`] the device topic of another client.
+const PATTERNS: &[&str] = &["{client}/#", "a/{client}/#", "a/+/{client}/#"];
+
+#[derive(Clone, Debug)]
+struct Setup {
+    /// The device topics of each node.
+    patterns: [Vec<&'static str>; 3],
+    /// For each client that [`TOPIC`] names: its gateway, and whether its session is durable.
+    devices: [(u64, bool); 3],
+}
+
+fn setup() -> impl Strategy<Value = Setup> {
+    let patterns = prop::array::uniform3(prop::sample::subsequence(PATTERNS, 0..=3));
+    let devices = prop::array::uniform3((1..=NODES, any::<bool>()));
+    (patterns, devices).prop_map(|(patterns, devices)| Setup { patterns, devices })
+}
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -47,6 +65,8 @@ struct Reader {
     name: String,
     node: u64,
     got: Vec<String>,
+    /// Payloads from the retained store. The broker skips their live delivery if it comes later.
+    backfilled: Vec<String>,
     is_durable: bool,
 }
 
@@ -66,8 +86,9 @@ impl Reader {
         while !said.is_empty() {
             match said.remove(0) {
                 ServerPacket::Publish(got) => {
-                    // A retained message may arrive again with the retain flag.
-                    if !got.retain {
+                    if got.retain {
+                        self.backfilled.push(got.payload);
+                    } else {
                         self.got.push(got.payload);
                     }
                     let answer = match got.qos {
@@ -100,29 +121,39 @@ struct Run {
     sent: BTreeMap<u64, u32>,
     broken: Vec<(u64, u64)>,
     was_broken: bool,
+    has_moved: bool,
 }
 
 impl Run {
-    async fn new() -> Self {
-        let net = TestCluster::new(NODES).await;
-        let mut readers = Vec::new();
+    async fn new(setup: &Setup) -> Self {
+        let patterns: BTreeMap<_, _> = (1..).zip(&setup.patterns).collect();
+        let net = TestCluster::with_each(NODES, |node| config_with(patterns[&node])).await;
+        let mut clients = Vec::new();
         for node in 1..=NODES {
-            let name = net.name_at(node % NODES + 1, "durable");
-            for (hello, is_durable) in [
-                (durable(&name), true),
-                (connect_as(&format!("clean{node}"), V5), false),
-            ] {
-                let name = hello.name.clone();
-                let mut client = net.connect(node, hello).await;
-                subscribe(&mut client, "a/#", Qos::ExactlyOnce).await;
-                readers.push(Reader {
-                    client: Some(client),
-                    name,
-                    node,
-                    got: Vec::new(),
-                    is_durable,
-                });
-            }
+            clients.push((net.name_at(node % NODES + 1, "durable"), node, true, "a/#"));
+            clients.push((format!("clean{node}"), node, false, "a/#"));
+        }
+        for (name, (node, is_durable)) in TOPIC.split('/').zip(setup.devices) {
+            clients.push((name.to_owned(), node, is_durable, TOPIC));
+        }
+
+        let mut readers = Vec::new();
+        for (name, node, is_durable, filter) in clients {
+            let connect = if is_durable {
+                durable(&name)
+            } else {
+                connect_as(&name, V5)
+            };
+            let mut client = net.connect(node, connect).await;
+            subscribe(&mut client, filter, Qos::ExactlyOnce).await;
+            readers.push(Reader {
+                client: Some(client),
+                name,
+                node,
+                got: Vec::new(),
+                backfilled: Vec::new(),
+                is_durable,
+            });
         }
         net.converged().await;
         Self {
@@ -132,13 +163,17 @@ impl Run {
             sent: BTreeMap::new(),
             broken: Vec::new(),
             was_broken: false,
+            has_moved: false,
         }
     }
 
     async fn step(&mut self, step: &Step) {
         match step {
             Step::Publish(node, qos, is_kept) => self.publish(*node, *qos, *is_kept).await,
-            Step::Move(shard, to) => drop(self.net.move_shard(ShardId(*shard), *to)),
+            Step::Move(shard, to) => {
+                self.net.move_shard(ShardId(*shard), *to);
+                self.has_moved = true;
+            },
             Step::Break(node, is_gone) => {
                 let (one, other) = (*node, node % NODES + 1);
                 let reach = if *is_gone {
@@ -167,7 +202,7 @@ impl Run {
         let number = self.sent.entry(node).or_default();
         *number += 1;
         let payload = format!("{node}-{number:04}");
-        let mut said = message("a/b", &payload, qos);
+        let mut said = message(TOPIC, &payload, qos);
         said.retain = is_kept;
         let broker = Arc::clone(self.net.broker(node));
         let mut publishing = Box::pin(async move { broker.publish_external(said).await.is_ok() });
@@ -193,9 +228,9 @@ impl Run {
         for reader in &mut self.readers {
             loop {
                 reader.receive();
-                let missing = acknowledged
-                    .iter()
-                    .find(|payload| !reader.got.contains(payload));
+                let missing = acknowledged.iter().find(|payload| {
+                    !reader.got.contains(payload) && !reader.backfilled.contains(payload)
+                });
                 if missing.is_none() {
                     break;
                 }
@@ -209,11 +244,12 @@ impl Run {
                 reader.reconnect(&self.net).await;
             }
         }
-        // A message in flight on a breaking link may be overtaken.
+        // A message in flight on a breaking link may be overtaken. So may one that passes a moving shard.
         let in_order = self
             .readers
             .iter()
-            .filter(|reader| !reader.is_durable && !self.was_broken);
+            .filter(|reader| !reader.is_durable && !self.was_broken)
+            .filter(|reader| reader.name.starts_with("clean") || !self.has_moved);
         for reader in in_order {
             let mut last = BTreeMap::new();
             for payload in &reader.got {
@@ -238,13 +274,14 @@ fn cases() -> u32 {
 proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), max_shrink_iters: 64, ..ProptestConfig::default() })]
     #[test]
-    fn every_acknowledged_message_reaches_every_session(steps in steps()) {
+    fn every_acknowledged_message_reaches_every_session(setup in setup(), steps in steps()) {
         let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
+            .enable_time()
+            .start_paused(true)
             .build()
             .expect("a runtime");
         runtime.block_on(async {
-            let mut run = Run::new().await;
+            let mut run = Run::new(&setup).await;
             for step in &steps {
                 run.step(step).await;
             }

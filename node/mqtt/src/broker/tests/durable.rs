@@ -396,12 +396,12 @@ async fn a_large_fan_out_is_split_into_proposals() {
     let mut writer = world.connect(connect_as("writer", V5)).await;
     let before = world.ledger.proposals();
     let large = "x".repeat(150_000);
-    assert_eq!(
-        writer.publish("a", &large, Qos::AtLeastOnce),
-        [ServerPacket::PubAck(1, 0)]
-    );
+    super::homes::publish(&mut writer, "a", &large, Qos::AtLeastOnce).await;
     let proposals = world.ledger.proposals() - before;
-    assert!((6..=12).contains(&proposals), "{proposals}: by megabytes");
+    assert!(
+        (14..=16).contains(&proposals),
+        "{proposals}: three rows each"
+    );
     let mut back = world.connect(connect_as("away7", V5).persistent()).await;
     assert_eq!(back.messages().len(), 1);
 }

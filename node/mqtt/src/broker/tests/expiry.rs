@@ -90,14 +90,14 @@ async fn a_sweep_removes_what_expired_in_queues_and_among_retained_messages() {
     let totals = world.broker.totals();
     assert_eq!((totals.queued, totals.retained), (300, 300));
     world.clock.advance_seconds(6);
-    let mut after = None;
-    let backlog = world.broker.sweep(&mut after);
+
+    let backlog = world.broker.sweep();
     assert_eq!(
         (backlog.queues, backlog.retained),
         (0, 34),
         "a budget at a time"
     );
-    let backlog = world.broker.sweep(&mut after);
+    let backlog = world.broker.sweep();
     assert_eq!((backlog.queues, backlog.retained), (0, 0));
     let totals = world.broker.totals();
     assert_eq!((totals.queued, totals.retained), (10, 10));

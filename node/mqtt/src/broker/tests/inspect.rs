@@ -63,8 +63,8 @@ impl Broker {
         self.sessions.delete_now().await;
     }
 
-    pub(super) fn sweep(&self, after: &mut Option<String>) -> Backlog {
-        self.sessions.sweep(after)
+    pub(super) fn sweep(&self) -> Backlog {
+        self.sessions.sweep()
     }
 
     pub(super) fn forbidden_wills(&self) -> usize {

@@ -7,11 +7,13 @@
 )]
 
 mod authorize;
+mod broadcasts;
 mod cluster;
 mod cluster_random;
 mod cluster_retained;
 mod cluster_shared;
 mod costs;
+mod device_topics;
 mod durable;
 mod durable_exactly_once;
 mod expiry;
@@ -23,6 +25,7 @@ mod homes;
 mod homes_moving;
 mod homes_random;
 mod inspect;
+mod large_node;
 mod moves;
 mod net;
 mod obsolete;

@@ -358,3 +358,47 @@ fn receive_rules_keep_their_bytes() {
         [0, 0, 1, 5, 0, 1, b'c', 2, 3, 4, 1]
     );
 }
+
+#[test]
+fn routing_and_digest_messages_of_release_0_4_keep_their_bytes() {
+    fn hex_of(value: &impl Serialize) -> String {
+        hex::encode(&codec::encode(0, value).expect("encodes")[1..])
+    }
+
+    let update = routes::RouteUpdate::DeviceFilter {
+        dest: SHARD,
+        filter: "f".to_owned(),
+        client_level: 2,
+        is_present: true,
+    };
+    let relay = routes::Relay {
+        client: client(),
+        except: vec![NodeId(2)],
+    };
+    let mut digest = home::ProgressDigest::default();
+    digest.toggle(32, 2, 1);
+    for (actual, expected) in [
+        (hex_of(&update), "04010301660201"),
+        (hex_of(&OwnTopicScope::Relay(relay.into())), "0301610102"),
+        (hex_of(&routes::RouteRequest::RetainedPages(vec![])), "0800"),
+        (
+            hex_of(&routes::RouteRequest::AwaitDelivery(ID)),
+            "0902fb2c01",
+        ),
+        (
+            hex_of(&routes::RouteResponse::RetainedPages(vec![])),
+            "0600",
+        ),
+        (hex_of(&routes::RouteResponse::InProgress), "07"),
+        (
+            hex_of(&home::SessionRequest::Digests(vec![ShardId(3)])),
+            "080103",
+        ),
+        (
+            hex_of(&home::SessionResponse::Digests(vec![digest])),
+            &format!("0a01fc7ccc4e3b{}", "00".repeat(31)),
+        ),
+    ] {
+        assert_eq!(actual, expected);
+    }
+}

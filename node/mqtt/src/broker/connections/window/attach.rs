@@ -1,26 +1,28 @@
 //! Attaches a proxy to its durable session, and reattaches it after an owner change.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use tokio::time::Instant;
+use futures_util::{StreamExt as _, stream};
+use tokio::{task::coop::consume_budget, time::Instant};
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    ids::{NodeId, SessionEpoch, ShardId, Term},
+    ids::{SessionEpoch, ShardId, Term},
+    supervision::critical,
 };
 use umbel_storage::nodes::Owner;
 
-use super::{LinkState, ProxyLink};
+use super::{ATTACHING_MAX, LinkState};
 use crate::broker::{
     connections::Connections,
     mailbox::{Inbound, Mailbox},
     peers::{
         self,
-        home::{Acked, Attach, ConnectionRef, ProxyProgress, SessionRequest, SessionResponse},
+        home::{Acked, Attach, ConnectionRef, SessionRequest, SessionResponse},
     },
     sessions::AttachRejection,
 };
 
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time that a CONNECT waits for the session owner. Covers an election and a shard recovery.
 const FIRST_ATTACH_TIMEOUT: Duration = Duration::from_secs(4);
@@ -31,9 +33,6 @@ const BACKOFF: Backoff = Backoff {
     max: Duration::from_secs(1),
     jitter: Jitter::None,
 };
-
-/// Maximum number of proxies per reconciliation request.
-const RECONCILE_BATCH_SIZE: usize = 1_000;
 
 enum AttachOutcome {
     Attached(Vec<(std::num::NonZeroU16, Inbound)>),
@@ -74,6 +73,11 @@ impl Connections {
                     for (id, entry) in inbound {
                         state.inbound.entry(id).or_insert(entry);
                     }
+                    drop(state);
+                    // The scan after a shard move skips proxies that are attaching.
+                    if !self.is_owner_unchanged(window, epoch) {
+                        self.reattach(window, epoch);
+                    }
                     return Ok(());
                 },
                 AttachOutcome::Stale | AttachOutcome::Gone => return Err(AttachError::Stale),
@@ -90,38 +94,30 @@ impl Connections {
 
     /// Reattaches in the background, until it succeeds or the connection closes.
     pub(crate) fn reattach(self: &Arc<Self>, window: &Arc<Mailbox>, epoch: SessionEpoch) {
-        {
-            let Some(mut state) = window.lock_as(epoch) else {
-                return;
-            };
-            match &mut state.link {
-                Some(link) if link.way != LinkState::Attaching => link.way = LinkState::Attaching,
-                _ => return, // A reattachment is already running.
-            }
+        if begin_reattach(window, epoch) {
+            let connections = Arc::clone(self);
+            let window = Arc::clone(window);
+            tokio::spawn(async move { connections.retry_attach(&window, epoch).await });
         }
-        let (connections, window) = (Arc::clone(self), Arc::clone(window));
-        tokio::spawn(async move {
-            for retries in 0.. {
-                let attempt = match connections.windows.attaching.acquire().await {
-                    Ok(_permit) => connections.attach_once(&window, epoch).await,
-                    Err(_closed) => return,
-                };
-                match attempt {
-                    AttachOutcome::Attached(_)
-                        if connections.is_owner_unchanged(&window, epoch) =>
-                    {
-                        return;
-                    },
-                    AttachOutcome::Gone => return,
-                    AttachOutcome::Stale => {
-                        let client = window.client().clone();
-                        return connections.on_proxy_superseded(&ConnectionRef { client, epoch });
-                    },
-                    AttachOutcome::Attached(_) | AttachOutcome::Retry | AttachOutcome::Full => {},
-                }
-                tokio::time::sleep(BACKOFF.delay(retries, 0)).await;
+    }
+
+    async fn retry_attach(self: &Arc<Self>, window: &Arc<Mailbox>, epoch: SessionEpoch) {
+        for retries in 0.. {
+            let attempt = match self.windows.attaching.acquire().await {
+                Ok(_permit) => self.attach_once(window, epoch).await,
+                Err(_closed) => return,
+            };
+            match attempt {
+                AttachOutcome::Attached(_) if self.is_owner_unchanged(window, epoch) => return,
+                AttachOutcome::Gone => return,
+                AttachOutcome::Stale => {
+                    let client = window.client().clone();
+                    return self.on_proxy_superseded(&ConnectionRef { client, epoch });
+                },
+                AttachOutcome::Attached(_) | AttachOutcome::Retry | AttachOutcome::Full => {},
             }
-        });
+            tokio::time::sleep(BACKOFF.delay(retries, 0)).await;
+        }
     }
 
     /// Returns the last known owner of a shard's durable sessions.
@@ -291,23 +287,31 @@ impl Connections {
         }
     }
 
-    /// Reattaches the proxies whose owner has changed.
-    pub(crate) fn attach_moved(self: &Arc<Self>) {
-        let mut moved = Vec::new();
-        self.connected.for_each_proxy(|window| {
-            let epoch = window.epoch();
-            if !self.is_owner_unchanged(window, epoch) {
-                moved.push((Arc::clone(window), epoch));
-            }
-        });
-        for (window, epoch) in moved {
-            self.reattach(&window, epoch);
-        }
+    /// Reattaches the proxies of a shard whose owner has changed. Only the first ones retry while the
+    /// owner loads the shard.
+    pub(crate) fn attach_moved(self: &Arc<Self>, shard: ShardId) {
+        let this = Arc::clone(self);
+        tokio::spawn(critical("proxy_reattach", async move {
+            let this = &this;
+            let reattach = |window: Arc<Mailbox>| async move {
+                consume_budget().await;
+                let epoch = window.epoch();
+                if window.is_proxy()
+                    && !this.is_owner_unchanged(&window, epoch)
+                    && begin_reattach(&window, epoch)
+                {
+                    this.retry_attach(&window, epoch).await;
+                }
+            };
+            stream::iter(this.connected.of_shard(shard))
+                .for_each_concurrent(ATTACHING_MAX, reattach)
+                .await;
+        }));
     }
 
     /// Returns whether the owner is unchanged since the proxy attached. True if the owner is
     /// unknown or there is no link.
-    fn is_owner_unchanged(&self, window: &Mailbox, epoch: SessionEpoch) -> bool {
+    pub(super) fn is_owner_unchanged(&self, window: &Mailbox, epoch: SessionEpoch) -> bool {
         let Some(owner) = self.session_owner(window.shard()) else {
             return true;
         };
@@ -318,60 +322,13 @@ impl Connections {
                 .is_none_or(|link| (owner.node, owner.term) == (link.node, link.term))
         })
     }
+}
 
-    /// Reconciles this node's proxies with their remote durable sessions.
-    pub(crate) fn reconcile_proxies(self: &Arc<Self>) {
-        let mut held: BTreeMap<NodeId, Vec<(Arc<Mailbox>, ProxyProgress)>> = BTreeMap::new();
-        self.connected.for_each_proxy(|window| {
-            let state = window.lock();
-            let open = |link: &&ProxyLink| link.way == LinkState::Open && link.home.is_none();
-            if let Some(link) = state.link.as_deref().filter(open) {
-                let one = ProxyProgress {
-                    speaker: ConnectionRef {
-                        client: window.client().clone(),
-                        epoch: window.epoch(),
-                    },
-                    generation: link.generation,
-                    received: link.received,
-                    acked: link.acked,
-                };
-                held.entry(link.node)
-                    .or_default()
-                    .push((Arc::clone(window), one));
-            }
-        });
-        for (node, held) in held {
-            let connections = Arc::clone(self);
-            tokio::spawn(async move {
-                for page in held.chunks(RECONCILE_BATCH_SIZE) {
-                    connections.reconcile_with(node, page).await;
-                }
-            });
-        }
-    }
-
-    async fn reconcile_with(
-        self: &Arc<Self>,
-        node: NodeId,
-        page: &[(Arc<Mailbox>, ProxyProgress)],
-    ) {
-        let held = page.iter().map(|(_, held)| held.clone()).collect();
-        let ask = peers::PeerRequest::Home(SessionRequest::Hold(held));
-        let answer = self.common.peers.request(node, ask, ATTACH_TIMEOUT).await;
-        let Ok(peers::PeerResponse::Home(SessionResponse::Lost(lost))) = answer else {
-            return; // An unreachable node is retried in the next round.
-        };
-        for index in lost {
-            let Some((window, held)) = page.get(index as usize) else {
-                continue;
-            };
-            let is_same = window
-                .lock_as(held.speaker.epoch)
-                .and_then(|state| Some(state.link.as_ref()?.generation))
-                == Some(held.generation);
-            if is_same {
-                self.reattach(window, held.speaker.epoch);
-            }
-        }
-    }
+/// Returns false if the connection is closed, or a reattachment is already running.
+fn begin_reattach(window: &Mailbox, epoch: SessionEpoch) -> bool {
+    let mut state = window.lock_as(epoch);
+    let link = state.as_mut().and_then(|state| state.link.as_mut());
+    link.is_some_and(|link| {
+        std::mem::replace(&mut link.way, LinkState::Attaching) != LinkState::Attaching
+    })
 }

@@ -9,6 +9,7 @@
 mod attach;
 mod policy;
 mod push;
+mod reconcile;
 mod request;
 
 use std::{
@@ -24,7 +25,10 @@ use tokio::sync::Semaphore;
 use umbel_core::ids::{NodeId, Term};
 
 pub(crate) use self::{attach::AttachError, request::FilterResults};
-use crate::broker::{mailbox::Mailbox, peers::home::Acked};
+use crate::broker::{
+    mailbox::{LinkProgress, Mailbox},
+    peers::home::Acked,
+};
 
 /// Maximum number of concurrent reattachments, so that a new owner is not flooded.
 const ATTACHING_MAX: usize = 64;
@@ -73,6 +77,8 @@ pub(crate) struct ProxyShared {
     /// Acknowledgments to forward to other nodes.
     acked: Mutex<BTreeMap<NodeId, Vec<Acked>>>,
     is_telling: AtomicBool,
+    /// Owners with a running reconciliation, and whether another one is due after it.
+    reconciling: Mutex<BTreeMap<NodeId, bool>>,
 }
 
 impl Default for ProxyShared {
@@ -81,6 +87,7 @@ impl Default for ProxyShared {
             generation: AtomicU64::new(0),
             attaching: Arc::new(Semaphore::new(ATTACHING_MAX)),
             acked: Mutex::default(),
+            reconciling: Mutex::default(),
             is_telling: AtomicBool::new(false),
         }
     }
@@ -96,6 +103,16 @@ impl ProxyLink {
     /// Returns the durable session if it is local and attached.
     pub(crate) fn local_session(&self) -> Option<&Arc<Mailbox>> {
         self.home.as_ref().filter(|_| self.way == LinkState::Open)
+    }
+
+    /// Returns the progress if the durable session is remote and attached.
+    pub(crate) fn remote_progress(&self) -> Option<LinkProgress> {
+        (self.way == LinkState::Open && self.home.is_none()).then_some(LinkProgress {
+            peer: self.node,
+            generation: self.generation,
+            messages: self.received,
+            acks: self.acked,
+        })
     }
 
     /// Creates an unattached link.

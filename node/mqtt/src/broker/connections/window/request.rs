@@ -219,6 +219,10 @@ impl Connections {
                         | SessionResponse::Unsubscribed(_, settled),
                     ) if is_retryable(settled) => {},
                     Some(reply) => return Some(reply),
+                    // A proxy with a request does not wait for its turn after a shard move.
+                    None if !connections.is_owner_unchanged(&window, epoch) => {
+                        connections.reattach(&window, epoch);
+                    },
                     None => {},
                 }
 

@@ -6,11 +6,11 @@ use std::{
     time::Duration,
 };
 
-use tokio::time;
+use tokio::{task::coop::consume_budget, time};
 use umbel_actors::tasks::{self, Task};
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    ids::{NodeId, ShardId, Term},
+    ids::{NodeId, ShardId},
     supervision::critical,
     time::Timestamp,
     topic::Filter,
@@ -19,7 +19,7 @@ use umbel_storage::{Boot, Peer, PeerError, Reachability};
 
 use super::{
     Routing,
-    local::{Cursor, UpdateBatch},
+    local::{Cursor, Route, UpdateBatch},
     table::Applied,
 };
 use crate::broker::{
@@ -62,6 +62,7 @@ impl Routing {
                 .on(self.common.nodes.changes())
                 .spawn_fn(move || watch_peers(&routing, &mut spoken_to))
                 .detach();
+            self.start_route_sweeps();
         }
     }
 
@@ -71,7 +72,7 @@ impl Routing {
         from: NodeId,
         said: &Advertisement,
     ) -> words::RouteResponse {
-        let applied = self.routes.table.write().apply(from, said);
+        let applied = self.routes.change_table(|table| table.apply(from, said));
         match applied {
             Applied::Yes => words::RouteResponse::Heard,
             Applied::Missed => words::RouteResponse::Missed,
@@ -91,29 +92,29 @@ impl Routing {
         })
     }
 
-    /// Advertises a subscription. Completes when all connected nodes have it, or after a second.
-    /// May be called under the mailbox's lock.
+    /// Advertises a new subscription. May be called under the mailbox's lock.
     pub(in crate::broker::routing) fn advertise(
         &self,
         filter: &Filter,
         mailbox: &Mailbox,
-        is_new: bool,
-    ) -> Pending {
-        let Some(dest) = self.dest(filter, mailbox) else {
-            return Pending::Ready(Outcome::Done);
-        };
-        let version = self.routes.change(|local| {
-            if is_new {
-                local.add(dest, filter);
-            }
-        });
-        self.wait_for_propagation(version)
+        client_level: Option<u8>,
+    ) {
+        if let Some(dest) = self.dest(filter, mailbox) {
+            let route = Route::new(filter, client_level);
+            self.routes.change(|local| local.add(dest, &route));
+        }
     }
 
     /// Withdraws the advertisement of a subscription.
-    pub(in crate::broker::routing) fn withdraw(&self, filter: &Filter, mailbox: &Mailbox) {
+    pub(in crate::broker::routing) fn withdraw(
+        &self,
+        filter: &Filter,
+        mailbox: &Mailbox,
+        client_level: Option<u8>,
+    ) {
         if let Some(dest) = self.dest(filter, mailbox) {
-            self.routes.change(|local| local.remove(dest, filter));
+            let route = Route::new(filter, client_level);
+            self.routes.change(|local| local.remove(dest, &route));
         }
     }
 
@@ -127,11 +128,21 @@ impl Routing {
             |other: &Mailbox| other.is_durable() && other.shard() == shard && other.is_connected();
         let connected = self.router.count_members(filter, counts);
         let is_connected = connected.is_some_and(|connected| connected > 0);
-        self.routes
-            .change(|local| local.set_connected(Dest::Shard(shard), filter, is_connected));
+        self.routes.change(|local| {
+            local.set_connected(Dest::Shard(shard), &Route::new(filter, None), is_connected);
+        });
     }
 
-    fn wait_for_propagation(&self, version: u64) -> Pending {
+    /// Completes when all connected nodes know these subscriptions, or after a second.
+    pub(crate) fn wait_for_propagation<'a>(
+        &self,
+        mailbox: &Mailbox,
+        mut filters: impl Iterator<Item = &'a Filter>,
+    ) -> Pending {
+        if filters.all(|filter| self.dest(filter, mailbox).is_none()) {
+            return Pending::Ready(Outcome::Done);
+        }
+        let version = self.routes.local.lock().version();
         let peers = self.common.nodes.peers();
         if is_propagated(&self.routes.heard.borrow(), &peers, version) {
             return Pending::Ready(Outcome::Done);
@@ -185,27 +196,26 @@ impl Routing {
     /// Handles a peer that dropped this node's filters without restarting: it gave up on this node
     /// and discarded messages. Disconnects clean sessions that may have missed some, so that their
     /// clients notice.
-    fn on_dropped_by_peer(&self, by: NodeId, back_since: Timestamp) {
-        let mut deaf = Vec::new();
-        self.connected.for_each(|mailbox| {
+    async fn on_dropped_by_peer(&self, by: NodeId, back_since: Timestamp) {
+        let mut evicted = 0;
+        for mailbox in self.connected.iter() {
+            consume_budget().await;
             let state = mailbox.lock();
             let connection = state.connection.as_ref();
             let was_there = connection.is_some_and(|connection| connection.since <= back_since);
             let mut wanted = state.subscriptions.iter();
             if was_there
                 && !mailbox.is_proxy()
-                && wanted.any(|(filter, _)| self.dest(filter, mailbox).is_some())
+                && wanted.any(|(filter, _)| self.dest(filter, &mailbox).is_some())
             {
-                deaf.push((Arc::clone(mailbox), mailbox.epoch()));
+                drop(state);
+                evicted += usize::from(mailbox.evict(mailbox.epoch(), Eviction::Moved));
             }
-        });
-        for (mailbox, epoch) in &deaf {
-            mailbox.evict(*epoch, Eviction::Moved);
         }
-        if !deaf.is_empty() {
+        if evicted > 0 {
             tracing::warn!(
                 %by,
-                connections = deaf.len(),
+                connections = evicted,
                 "this node was unreachable for too long: disconnecting clients that may have missed messages"
             );
         }
@@ -244,29 +254,6 @@ impl Routing {
             here: self.routes.local.lock().len(),
             waiting: self.routes.lanes.len(),
         });
-    }
-
-    /// Records that all durable sessions of a shard are loaded in this term.
-    pub(crate) fn shard_ready(&self, shard: ShardId, term: Term) {
-        Arc::make_mut(&mut *self.routes.homes.write()).insert(shard, term);
-        self.routes.table.write().gained(shard, term);
-        self.routes
-            .change(|local| local.claim(Dest::Shard(shard), term));
-    }
-
-    /// Records that the durable sessions of a shard are being unloaded.
-    pub(crate) fn shard_lost(&self, shard: ShardId) {
-        let dest = Dest::Shard(shard);
-        self.routes.change(|local| {
-            self.routes
-                .table
-                .write()
-                .lost(shard, local.filters_of(dest));
-            local.renounce(dest);
-        });
-        Arc::make_mut(&mut *self.routes.homes.write()).remove(&shard);
-        self.routes.recent.forget(dest);
-        self.retained.unload_shard(shard);
     }
 }
 
@@ -310,7 +297,9 @@ fn watch_peers(routing: &Weak<Routing>, spoken_to: &mut BTreeSet<NodeId>) -> tas
         return tasks::Next::Stop;
     };
     let peers = routing.common.nodes.peers();
-    routing.routes.table.write().update_peers(&peers);
+    routing
+        .routes
+        .change_table(|table| table.update_peers(&peers));
     let sees_all = routing.can_reach_all(&peers);
     routing.routes.sees_all.store(sees_all, Ordering::Release);
     for peer in peers {
@@ -399,7 +388,9 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
         }
         cursor.restart();
         if life.is_some() && life == heard_in {
-            routing.on_dropped_by_peer(to, back_since.unwrap_or_else(|| routing.common.now()));
+            routing
+                .on_dropped_by_peer(to, back_since.unwrap_or_else(|| routing.common.now()))
+                .await;
         }
     }
 }

@@ -22,13 +22,13 @@ use umbel_core::{
 use umbel_storage::{Boot, PeerError, Reachability};
 
 use super::{
-    forward::{FORWARD_TIMEOUT, NodeRecipients},
+    forward::NodeRecipients,
     lanes::{Envelope, Recipients, RetryOutcome, RetryTarget},
 };
 use crate::broker::{
     metrics::{self, DropReason},
     peers::{
-        PeerRequest, PeerResponse,
+        PeerResponse,
         routes::{self as words, DeliveryOutcome, OwnTopicScope},
     },
     resend::source_of,
@@ -106,7 +106,7 @@ impl Routing {
     /// Drops the queue of a node that missed too much. Also drops its filters, which is how the
     /// node finds out.
     fn abandon_node(&self, node: NodeId, boot: Boot) {
-        self.routes.table.write().forget(node, boot);
+        self.routes.change_table(|table| table.forget(node, boot));
         let lost = self.routes.lanes.give_up(RetryTarget::Node(node, boot));
         for (envelope, recipients) in &lost {
             self.drop_for_node(node, *recipients, envelope);
@@ -138,8 +138,7 @@ impl Routing {
                     },
                     ..NodeRecipients::default()
                 };
-                let ask = PeerRequest::Routes(words::RouteRequest::Deliver(letter.deliver(&part)));
-                self.common.peers.request(node, ask, FORWARD_TIMEOUT)
+                self.request_delivery(node, letter.deliver(&part))
             },
             RetryTarget::Node(..) => {
                 let nobody = DeliveryOutcome::Done { matched: false };
@@ -178,19 +177,10 @@ impl Routing {
         });
         match self.common.nodes.owner(shard) {
             Some(owner) if owner.node == self.routes.me => {
-                let delivered = self.handle_deliver(self.routes.me, &deliver);
-                let me = self.routes.me;
-                Box::pin(async move {
-                    let delivered = delivered.await;
-                    delivered
-                        .map(PeerResponse::Routes)
-                        .map_err(|why| PeerError::Refused { node: me, why })
-                })
+                let delivery = self.handle_deliver(self.routes.me, &deliver);
+                Box::pin(async move { Ok(PeerResponse::Routes(delivery.reply().await)) })
             },
-            Some(owner) => {
-                let ask = PeerRequest::Routes(words::RouteRequest::Deliver(deliver));
-                self.common.peers.request(owner.node, ask, FORWARD_TIMEOUT)
-            },
+            Some(owner) => self.request_delivery(owner.node, deliver),
             None => Box::pin(std::future::ready(Err(PeerError::NotConnected(
                 self.routes.me,
             )))),

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use umbel_core::{
     ids::{ClientId, NodeId, ShardId},
     message::{Message, Qos},
-    topic::{Filter, device_scope},
+    topic::{DeviceTopics, Filter, device_scope},
 };
 
 use super::{
@@ -17,12 +17,13 @@ use super::{
 use crate::broker::{
     metrics::{self, DropReason, Forwarded},
     peers::{
-        PeerNotification, PeerRequest,
-        routes::{self as words, Dest, OwnTopicScope},
+        PeerNotification,
+        routes::{self as words, Dest, OwnTopicScope, Relay},
     },
     retry::RetryPolicy,
     routing::{
         Routing,
+        broadcast::Enqueued,
         router::{Choice, Receiver, Scope, Shards},
     },
     ticket::{Outcome, Pending, start},
@@ -59,6 +60,9 @@ struct DeliveryPlan {
     elsewhere: Vec<ShardId>,
     own_clean: bool,
     own_durable: bool,
+    relay: Option<Arc<Relay>>,
+    /// A node that is both the owner and a possible gateway. It gets one request for each role.
+    second_request: Option<NodeId>,
 }
 
 impl DeliveryPlan {
@@ -122,17 +126,17 @@ impl Routing {
             message: Arc::new(message),
             patience,
             lender: None,
+            relay: plan.relay.clone(),
         };
         let is_matched = !receivers.is_empty();
         let own = own_session_shard(&letter.message, &receivers);
-        let mut batch = self.batch(patience);
-        for receiver in receivers {
-            self.enqueue_for(&letter.message, receiver, &mut batch);
-        }
+        let Enqueued { rows, mut queued } = self.enqueue_all(&letter.message, receivers, patience);
         // A session that was unloaded before the enqueue did not get the message.
         let topic = &letter.message.topic;
         self.reroute_lost_shards(topic, &seen, (&mut plan, &mut shared));
-        let rows = batch.commit_each();
+        if let Some(node) = plan.second_request {
+            queued = queued.and(self.forward_to_gateway(node, &letter.message, patience));
+        }
         // Remote deliveries report their own matches, and outcomes that are already known do not
         // wait for them.
         let otherwise = if is_matched {
@@ -142,7 +146,7 @@ impl Routing {
         };
         let unheard = self.share_with_late_groups(&letter, &shared, otherwise);
         let shared = self.share(&letter.message, shared, patience, otherwise);
-        let shared = shared.and(unheard);
+        let shared = shared.and(unheard).and(queued);
         self.send(letter, plan, LocalCommits { rows, own }, is_matched)
             .and(shared)
             .and(retained)
@@ -166,8 +170,10 @@ impl Routing {
             }
             plan.elsewhere.push(shard);
         }
-        if let Some(device) = device_scope(&message.topic) {
-            let client = ClientId::from(device);
+        if DeviceTopics::may_cover(&message.topic) {
+            self.plan_relay(&mut plan, &message.topic, &found.gateways);
+        }
+        if let Some(client) = device_of(&message.topic, plan.relay.as_deref()) {
             if message.publisher.as_ref() == Some(&client) && self.is_clean_here(&client) {
                 // Common case: a device with a clean session publishes to its own topic, so its
                 // whole session is local.
@@ -184,11 +190,35 @@ impl Routing {
                         None => {},
                     }
                 },
-                ShardRoute::Remote(node) => plan.part(node).own = OwnTopicScope::Everywhere,
+                ShardRoute::Remote(node) => {
+                    let before =
+                        std::mem::replace(&mut plan.part(node).own, OwnTopicScope::Everywhere);
+                    plan.second_request = (before == OwnTopicScope::Here).then_some(node);
+                },
                 ShardRoute::Unavailable => plan.defer(shard, Recipients::OWN),
             }
         }
         plan
+    }
+
+    /// Plans the delivery to clean sessions that have the topic as a configured device topic. One
+    /// client is reached through its owner. A gateway that is blind, or finds a client ID at another
+    /// level, gets the message directly. This node's own configuration plays no part.
+    fn plan_relay(&self, plan: &mut DeliveryPlan, topic: &str, gateways: &[(NodeId, Option<u8>)]) {
+        plan.own_clean = true;
+        let relayed = gateways.iter().filter_map(|(_, level)| *level).min();
+        let mut except = Vec::new();
+        for (node, level) in gateways {
+            if level.is_none() || *level != relayed {
+                plan.part(*node).own = OwnTopicScope::Here;
+                except.push(*node);
+            }
+        }
+        let client = relayed.and_then(|level| topic.split('/').nth(usize::from(level)));
+        if let Some(Ok(client)) = client.map(ClientId::parse) {
+            except.push(self.routes.me);
+            plan.relay = Some(Arc::new(Relay { client, except }));
+        }
     }
 
     /// Queues the message for shards that left this node since the lookup. Their sessions may be in
@@ -218,8 +248,8 @@ impl Routing {
         for candidate in found.shared {
             add_shared(candidate.filter, shared);
         }
-        let own = device_scope(topic).filter(|_| plan.own_durable);
-        let own = own.map(|device| self.common.shard_of(&ClientId::from(device)));
+        let own = device_of(topic, plan.relay.as_deref()).filter(|_| plan.own_durable);
+        let own = own.map(|device| self.common.shard_of(&device));
         if let Some(gone) = own.filter(|shard| !self.routes.is_loaded(*shard)) {
             plan.defer(gone, Recipients::OWN);
         }
@@ -288,11 +318,9 @@ impl Routing {
                 // Do not overtake queued messages.
                 known = known.and(Pending::Ready(self.wait_for_node(*node, volatile, &letter)));
                 part.clean = false;
-                part.own = if volatile.own {
-                    OwnTopicScope::None
-                } else {
-                    part.own
-                };
+                if volatile.own {
+                    part.own = OwnTopicScope::None;
+                }
             }
         }
         let flights: Vec<_> = plan
@@ -300,8 +328,7 @@ impl Routing {
             .into_iter()
             .filter(|(_, part)| *part != NodeRecipients::default())
             .map(|(node, part)| {
-                let ask = PeerRequest::Routes(words::RouteRequest::Deliver(letter.deliver(&part)));
-                let answer = self.common.peers.request(node, ask, FORWARD_TIMEOUT);
+                let answer = self.request_delivery(node, letter.deliver(&part));
                 RemoteDelivery { node, part, answer }
             })
             .collect();
@@ -326,6 +353,7 @@ impl Routing {
             message: Arc::clone(message),
             patience,
             lender: None,
+            relay: None,
         };
         let part = NodeRecipients {
             own: OwnTopicScope::Here,
@@ -350,6 +378,13 @@ enum ShardRoute {
 struct FirstLookup<'a> {
     losses: u64,
     dests: &'a [Dest],
+}
+
+/// Returns the client through whose owner a topic is routed.
+pub(super) fn device_of(topic: &str, relay: Option<&Relay>) -> Option<ClientId> {
+    relay
+        .map(|relay| relay.client.clone())
+        .or_else(|| device_scope(topic).map(ClientId::from))
 }
 
 fn add_shared(filter: Filter, shared: &mut Vec<Filter>) {

@@ -13,7 +13,7 @@ use umbel_storage::Boot;
 use super::forward::NodeRecipients;
 use crate::broker::{
     delivery::cost,
-    peers::routes::{Deliver, MessageId},
+    peers::routes::{Deliver, MessageId, OwnTopicScope, Relay},
     retry::RetryPolicy,
     ticket::{Completer, Outcome, Pending, Ticket},
 };
@@ -41,6 +41,8 @@ pub(in crate::broker) struct Envelope {
     pub(in crate::broker) patience: RetryPolicy,
     /// The node that keeps a copy until the client has acknowledged it, if one does.
     pub(in crate::broker) lender: Option<NodeId>,
+    /// Set if the topic is a configured device topic.
+    pub(in crate::broker) relay: Option<Arc<Relay>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +98,10 @@ impl Envelope {
             message: Arc::clone(&self.message),
             clean: part.clean,
             shards: part.shards.clone(),
-            own: part.own,
+            own: match (&part.own, &self.relay) {
+                (OwnTopicScope::Everywhere, Some(relay)) => OwnTopicScope::Relay(Arc::clone(relay)),
+                (own, _) => own.clone(),
+            },
             is_patient: self.patience.retries(),
         }
     }

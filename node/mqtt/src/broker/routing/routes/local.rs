@@ -22,6 +22,47 @@ const MESSAGE_BYTES: usize = 64 * 1024;
 /// Overhead of an update, in addition to its filter text.
 const ITEM_BYTES: usize = 12;
 
+/// An advertised filter.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Route {
+    pub(super) filter: Filter,
+    /// Set if the `+` at this level stands for each subscriber's own client ID.
+    pub(super) client_level: Option<u8>,
+}
+
+impl Route {
+    /// Returns the route of a subscription. Those that differ only at `client_level` share one.
+    pub(super) fn new(filter: &Filter, client_level: Option<u8>) -> Self {
+        Self {
+            filter: client_level
+                .map_or_else(|| filter.clone(), |level| filter.with_wildcard_at(level)),
+            client_level,
+        }
+    }
+
+    fn size(&self) -> usize {
+        self.filter.as_str().len() + ITEM_BYTES
+    }
+
+    fn update(&self, dest: Dest, entry: Option<&FilterEntry>) -> RouteUpdate {
+        let filter = self.filter.as_str().to_owned();
+        match (self.client_level, entry) {
+            (Some(client_level), _) => RouteUpdate::DeviceFilter {
+                dest,
+                filter,
+                client_level,
+                is_present: entry.is_some(),
+            },
+            (None, Some(entry)) => RouteUpdate::Put {
+                dest,
+                filter,
+                connected: entry.connected,
+            },
+            (None, None) => RouteUpdate::Remove { dest, filter },
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct FilterEntry {
     count: u32,
@@ -32,12 +73,12 @@ struct FilterEntry {
 #[derive(Clone, Debug)]
 enum Change {
     Claim(Dest, Term),
-    Filter(Dest, Filter),
+    Filter(Dest, Route),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct LocalFilters {
-    filters: BTreeMap<Dest, BTreeMap<Filter, FilterEntry>>,
+    filters: BTreeMap<Dest, BTreeMap<Route, FilterEntry>>,
     /// The advertised destinations: always this node, and each shard once its sessions are loaded.
     claims: BTreeMap<Dest, Term>,
     log: VecDeque<Change>,
@@ -67,63 +108,74 @@ impl LocalFilters {
         self.claims.remove(&dest);
     }
 
-    /// Returns a destination's filters and, for shared subscriptions, whether a member is
+    /// Returns a destination's routes after `after` and, for shared subscriptions, whether a member is
     /// connected.
-    pub(super) fn filters_of(&self, dest: Dest) -> impl Iterator<Item = (&Filter, bool)> {
-        let filters = self.filters.get(&dest).into_iter().flatten();
-        filters.map(|(filter, held)| (filter, held.connected))
+    pub(super) fn filters_of(
+        &self,
+        dest: Dest,
+        after: Option<&Route>,
+    ) -> impl Iterator<Item = (&Route, bool)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let filters = self
+            .filters
+            .get(&dest)
+            .map(|filters| filters.range((from, Bound::Unbounded)));
+        filters
+            .into_iter()
+            .flatten()
+            .map(|(route, held)| (route, held.connected))
     }
 
     /// Increments a filter's subscriber count.
-    pub(super) fn add(&mut self, dest: Dest, filter: &Filter) {
+    pub(super) fn add(&mut self, dest: Dest, route: &Route) {
         let held = self
             .filters
             .entry(dest)
             .or_default()
-            .entry(filter.clone())
+            .entry(route.clone())
             .or_default();
         held.count += 1;
         if held.count == 1 {
             // Clean sessions are always connected. Durable sessions report that separately.
             held.connected = matches!(dest, Dest::Node(_));
-            self.changed(dest, filter);
+            self.changed(dest, route);
         }
     }
 
     /// Decrements a filter's subscriber count.
-    pub(super) fn remove(&mut self, dest: Dest, filter: &Filter) {
+    pub(super) fn remove(&mut self, dest: Dest, route: &Route) {
         let Some(filters) = self.filters.get_mut(&dest) else {
             return;
         };
-        let Some(held) = filters.get_mut(filter) else {
+        let Some(held) = filters.get_mut(route) else {
             return;
         };
         held.count = held.count.saturating_sub(1);
         if held.count > 0 {
             return;
         }
-        filters.remove(filter);
+        filters.remove(route);
         if filters.is_empty() {
             self.filters.remove(&dest);
         }
-        self.changed(dest, filter);
+        self.changed(dest, route);
     }
 
     /// Sets whether a shared subscription has a connected member.
-    pub(super) fn set_connected(&mut self, dest: Dest, filter: &Filter, connected: bool) {
+    pub(super) fn set_connected(&mut self, dest: Dest, route: &Route, connected: bool) {
         let held = self
             .filters
             .get_mut(&dest)
-            .and_then(|filters| filters.get_mut(filter));
+            .and_then(|filters| filters.get_mut(route));
         if let Some(held) = held.filter(|held| held.connected != connected) {
             held.connected = connected;
-            self.changed(dest, filter);
+            self.changed(dest, route);
         }
     }
 
-    fn changed(&mut self, dest: Dest, filter: &Filter) {
+    fn changed(&mut self, dest: Dest, route: &Route) {
         if self.claims.contains_key(&dest) {
-            self.append(Change::Filter(dest, filter.clone()));
+            self.append(Change::Filter(dest, route.clone()));
         }
     }
 
@@ -141,20 +193,12 @@ impl LocalFilters {
         self.log.get(self.log.len().checked_sub(back + 1)?)
     }
 
-    fn item(&self, dest: Dest, filter: &Filter) -> RouteUpdate {
+    fn item(&self, dest: Dest, route: &Route) -> RouteUpdate {
         let held = self
             .filters
             .get(&dest)
-            .and_then(|filters| filters.get(filter));
-        let filter = filter.as_str().to_owned();
-        match held {
-            Some(held) => RouteUpdate::Put {
-                dest,
-                filter,
-                connected: held.connected,
-            },
-            None => RouteUpdate::Remove { dest, filter },
-        }
+            .and_then(|filters| filters.get(route));
+        route.update(dest, held)
     }
 }
 
@@ -163,7 +207,7 @@ struct Dump {
     dest: Dest,
     term: Term,
     opened: bool,
-    after: Option<Filter>,
+    after: Option<Route>,
 }
 
 /// The progress of advertising to one peer.
@@ -236,19 +280,15 @@ impl Cursor {
         let after = dump.after.take();
         let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let filters = local.filters.get(&dest).into_iter();
-        let mut last: Option<&Filter> = None;
-        for (filter, held) in filters.flat_map(|filters| filters.range((from, Bound::Unbounded))) {
+        let mut last: Option<&Route> = None;
+        for (route, held) in filters.flat_map(|filters| filters.range((from, Bound::Unbounded))) {
             if *room == 0 {
                 dump.after = last.cloned().or(after);
                 return;
             }
-            *room = room.saturating_sub(filter.as_str().len() + ITEM_BYTES);
-            items.push(RouteUpdate::Put {
-                dest,
-                filter: filter.as_str().to_owned(),
-                connected: held.connected,
-            });
-            last = Some(filter);
+            *room = room.saturating_sub(route.size());
+            items.push(route.update(dest, Some(held)));
+            last = Some(route);
         }
         items.push(RouteUpdate::Close { dest, term });
         self.dumps.pop_front();
@@ -270,9 +310,9 @@ impl Cursor {
         self.reached += 1;
         match change {
             Change::Claim(dest, term) => self.dumps.push_back(dump(*dest, *term)),
-            Change::Filter(dest, filter) if local.claims.contains_key(dest) => {
-                *room = room.saturating_sub(filter.as_str().len() + ITEM_BYTES);
-                items.push(local.item(*dest, filter));
+            Change::Filter(dest, route) if local.claims.contains_key(dest) => {
+                *room = room.saturating_sub(route.size());
+                items.push(local.item(*dest, route));
             },
             Change::Filter(..) => {},
         }

@@ -21,6 +21,9 @@ mod deferred;
 mod forward;
 mod lanes;
 mod local;
+mod lookups;
+mod ownership;
+mod progress;
 mod retain;
 mod serve;
 mod settle;
@@ -37,7 +40,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use umbel_core::ids::{NodeId, ShardId, Term};
 use umbel_storage::Boot;
 
@@ -61,6 +64,8 @@ pub(crate) struct Routes {
     /// The latest version of `local`.
     version: watch::Sender<u64>,
     table: RwLock<table::RouteTable>,
+    /// Signaled when the table gets stale entries.
+    sweep_trigger: Arc<Notify>,
     /// The latest version that each peer has acknowledged.
     heard: watch::Sender<BTreeMap<NodeId, u64>>,
     /// Copy-on-write, so that callers can keep a consistent snapshot.
@@ -68,6 +73,8 @@ pub(crate) struct Routes {
     lanes: lanes::RetryQueues,
     pub(super) recent: dedup::RecentDeliveries,
     topics: retain::TopicQueues,
+    lookups: lookups::RetainedLookups,
+    in_progress: progress::DeliveriesInProgress,
     count: AtomicU64,
     /// The routing table has been complete at least once.
     is_oriented: AtomicBool,
@@ -94,6 +101,9 @@ impl Routes {
             lanes: lanes::RetryQueues::default(),
             recent: dedup::RecentDeliveries::default(),
             topics: retain::TopicQueues::default(),
+            lookups: lookups::RetainedLookups::default(),
+            in_progress: progress::DeliveriesInProgress::default(),
+            sweep_trigger: Arc::default(),
             count: AtomicU64::new(0),
             is_oriented: AtomicBool::new(false),
             sees_all: AtomicBool::new(is_alone),
@@ -120,6 +130,17 @@ impl Routes {
             is_news
         });
         version
+    }
+
+    /// Changes the table, and starts a sweep if that leaves stale entries.
+    fn change_table<R>(&self, change: impl FnOnce(&mut table::RouteTable) -> R) -> R {
+        let mut table = self.table.write();
+        let is_sweeping = table.has_stale();
+        let result = change(&mut table);
+        if table.has_stale() && !is_sweeping {
+            self.sweep_trigger.notify_one();
+        }
+        result
     }
 
     /// Returns whether the shard's durable sessions are loaded on this node.

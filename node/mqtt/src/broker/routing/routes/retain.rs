@@ -43,7 +43,7 @@ const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Maximum number of messages in a page for another node.
 const PAGE_MESSAGES: usize = 1_000;
-const PAGE_BYTES: usize = 512 * 1024;
+pub(super) const PAGE_BYTES: usize = 512 * 1024;
 
 #[derive(Debug)]
 struct Waiting {

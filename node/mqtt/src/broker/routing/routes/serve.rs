@@ -2,27 +2,33 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use umbel_actors::{Missed, ports::BoxFuture};
+use umbel_actors::Missed;
 use umbel_core::{
-    ids::{ClientId, NodeId, ShardId},
+    ids::{NodeId, ShardId},
     message::{Message, Qos},
-    topic::device_scope,
 };
 
-use super::{LoadedShards, dedup::DedupKey, forward::NodeRecipients, lanes::Envelope};
+use super::{
+    LoadedShards,
+    dedup::DedupKey,
+    forward::{NodeRecipients, device_of},
+    lanes::Envelope,
+};
 use crate::broker::{
     peers::routes::{Deliver, DeliveryOutcome, Dest, OwnTopicScope, RouteResponse},
     resend::source_of,
     retry::RetryPolicy,
     routing::{
         Routing,
+        broadcast::Enqueued,
         router::{Choice, Scope, Shards},
     },
     ticket::{Outcome, Pending},
 };
 
 /// The outcome for each class of recipients.
-struct PendingDelivery {
+#[derive(Clone)]
+pub(in crate::broker) struct PendingDelivery {
     others: Pending,
     own: Pending,
     shards: Vec<(ShardId, Pending)>,
@@ -53,10 +59,9 @@ impl Routing {
         self: &Arc<Self>,
         from: NodeId,
         deliver: &Deliver,
-    ) -> BoxFuture<'static, Result<RouteResponse, String>> {
+    ) -> PendingDelivery {
         self.follow_late_delta(from, deliver);
-        let served = self.serve_delivery(from, deliver);
-        Box::pin(async move { Ok(served.reply().await) })
+        self.serve_delivery(from, deliver)
     }
 
     /// Delivers a message only to a device's subscriptions to its own topics. Fails unless this node
@@ -70,11 +75,8 @@ impl Routing {
                 durable: Shards::Of(&no_shards, Choice::Only(&[])),
                 ..Scope::ALL
             };
-            let (matched, mut commits) =
-                self.deliver_local(&message, &scope, RetryPolicy::WhileBusy);
-            return commits
-                .pop()
-                .map_or(Pending::Ready(matched), |(_, commit)| commit);
+            let (matched, enqueued) = self.deliver_local(&message, &scope, RetryPolicy::WhileBusy);
+            return Pending::Ready(matched).and(enqueued.all());
         }
 
         let envelope = Envelope {
@@ -82,6 +84,7 @@ impl Routing {
             message,
             patience: RetryPolicy::WhileBusy,
             lender: None,
+            relay: None,
         };
         let deliver = envelope.deliver(&NodeRecipients {
             own: OwnTopicScope::Everywhere,
@@ -134,14 +137,14 @@ impl Routing {
             own_durable: place.shard.is_some(),
         };
         let patience = RetryPolicy::from_retry_flag(deliver.is_patient);
-        let (matched, committed) = self.deliver_local(&deliver.message, &scope, patience);
+        let (matched, enqueued) = self.deliver_local(&deliver.message, &scope, patience);
         // A node that lost or just regained the shard must not even report that there are no
         // subscribers.
         let of = |shard: ShardId| {
             if !self.is_served(&homes, shard) {
                 return Pending::Ready(Outcome::Unavailable);
             }
-            let rows = committed.iter().filter(|(other, _)| *other == shard);
+            let rows = enqueued.rows.iter().filter(|(other, _)| *other == shard);
             rows.fold(Pending::Ready(matched), |all, (_, one)| {
                 all.and(one.clone())
             })
@@ -165,7 +168,7 @@ impl Routing {
             remember(shard, device, &own);
         }
         PendingDelivery {
-            others: Pending::Ready(matched),
+            others: Pending::Ready(matched).and(enqueued.queued),
             own,
             shards: known,
         }
@@ -212,7 +215,7 @@ impl Routing {
         deliver: &Deliver,
         name: &DedupKey,
     ) -> Result<OwnTopicRoute, Pending> {
-        match deliver.own {
+        let relay = match &deliver.own {
             OwnTopicScope::None => return Ok(OwnTopicRoute::default()),
             OwnTopicScope::Here => {
                 return Ok(OwnTopicRoute {
@@ -220,18 +223,20 @@ impl Routing {
                     ..OwnTopicRoute::default()
                 });
             },
-            OwnTopicScope::Everywhere => {},
-        }
-        let Some(device) = device_scope(&deliver.message.topic) else {
+            OwnTopicScope::Everywhere => None,
+            OwnTopicScope::Relay(relay) => Some(&**relay),
+        };
+        let Some(client) = device_of(&deliver.message.topic, relay) else {
             return Ok(OwnTopicRoute::default());
         };
-        let client = ClientId::from(device);
         let shard = self.common.shard_of(&client);
         let is_named = deliver.message.qos > Qos::AtMostOnce;
         if let DedupResult::Known(pending) = self.deduplicate(homes, shard, (name, is_named)) {
             return Err(pending);
         }
-        let node = self.gateway_of(&client);
+        let node = self
+            .gateway_of(&client)
+            .filter(|node| relay.is_none_or(|relay| !relay.except.contains(node)));
         Ok(OwnTopicRoute {
             shard: Some(shard),
             is_here: node == Some(self.routes.me),
@@ -242,11 +247,11 @@ impl Routing {
     /// Delivers to the local sessions in `scope`. Returns whether any matched, and the commits of
     /// the durable ones.
     fn deliver_local(
-        &self,
+        self: &Arc<Self>,
         message: &Arc<Message>,
         scope: &Scope<'_>,
         patience: RetryPolicy,
-    ) -> (Outcome, Vec<(ShardId, Pending)>) {
+    ) -> (Outcome, Enqueued) {
         let publisher = message.publisher.as_ref();
         let receivers = self
             .router
@@ -256,16 +261,17 @@ impl Routing {
         } else {
             Outcome::Done
         };
-        let mut batch = self.batch(patience);
-        for receiver in receivers {
-            self.enqueue_for(message, receiver, &mut batch);
-        }
-        (matched, batch.commit_each())
+        (matched, self.enqueue_all(message, receivers, patience))
     }
 }
 
 impl PendingDelivery {
-    async fn reply(self) -> RouteResponse {
+    /// Whether the message is a running broadcast, or waits for one.
+    pub(super) fn is_deferred(&self) -> bool {
+        self.others.known().is_none()
+    }
+
+    pub(super) async fn reply(self) -> RouteResponse {
         let mut shards = Vec::with_capacity(self.shards.len());
         for (shard, pending) in self.shards {
             shards.push((shard, pending.outcome().await.into()));

@@ -4,14 +4,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::join_all;
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{
-    ids::{ClientId, NodeId, ShardId},
-    topic::device_scope,
-};
+use umbel_core::ids::{NodeId, ShardId};
 use umbel_storage::PeerError;
 
 use super::{
-    forward::NodeRecipients,
+    forward::{NodeRecipients, device_of},
     lanes::{Envelope, Recipients},
 };
 use crate::broker::{
@@ -60,7 +57,7 @@ impl Routing {
         kept: LocalCommits,
         flights: Vec<RemoteDelivery>,
     ) -> Outcome {
-        let device = device_scope(&letter.message.topic).map(ClientId::from);
+        let device = device_of(&letter.message.topic, letter.relay.as_deref());
         let own_shard = device.map(|client| self.common.shard_of(&client));
         let own = kept.own;
         let rows = kept.rows.into_iter().map(|(shard, pending)| {

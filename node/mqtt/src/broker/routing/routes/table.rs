@@ -7,16 +7,25 @@
 //!
 //! A destination without a complete snapshot is *blind*: its filters are unknown, so it gets every
 //! message.
+//!
+//! Removing all entries of a destination only marks them as *stale*. Lookups ignore them, and
+//! [`RouteTable::sweep`] frees them in slices.
+
+mod updates;
 
 use std::collections::BTreeMap;
 
 use umbel_core::{
     ids::{NodeId, ShardId, Term},
-    topic::{Filter, Group, Limits, Match, Trie},
+    topic::{DeviceTopics, Filter, Group, Match, SweepCursor, Trie},
 };
 use umbel_storage::{Boot, Peer, Reachability};
 
-use crate::broker::peers::routes::{Advertisement, Dest, RouteUpdate};
+use super::local::Route;
+use crate::broker::peers::routes::Dest;
+
+/// Nodes of each trie that one sweep visits.
+const SWEEP_NODES: usize = 2_000;
 
 /// Counts snapshots over all destinations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,10 +56,10 @@ struct Source {
     from: NodeId,
     term: Term,
     generation: Generation,
+    /// Entries of older generations are stale.
+    oldest: Generation,
     /// A full snapshot has been received.
     is_complete: bool,
-    /// A snapshot is in progress.
-    is_open: bool,
     /// The node has too many filters to track, so it receives every message.
     is_coarse: bool,
     entries: usize,
@@ -73,6 +82,9 @@ pub(crate) struct RemoteMatches {
     pub(crate) dests: Vec<Dest>,
     /// Unordered.
     pub(crate) shared: Vec<Candidate>,
+    /// Nodes where a clean session may have this topic as its own, with the level of its client ID.
+    /// The level is unknown for a blind node.
+    pub(crate) gateways: Vec<(NodeId, Option<u8>)>,
 }
 
 #[derive(Debug)]
@@ -82,6 +94,11 @@ pub(in crate::broker) struct RouteTable {
     entries_max: usize,
     direct: Trie<Dest, DirectEntry>,
     shared: Trie<Dest, Member>,
+    /// Filters on configured device topics, by destination and level of the client ID.
+    devices: Trie<(Dest, u8), DirectEntry>,
+    /// Number of stale entries.
+    stale: usize,
+    cursors: [SweepCursor; 3],
     sources: BTreeMap<Dest, Source>,
     heard: BTreeMap<NodeId, StreamPosition>,
     /// Connected nodes.
@@ -112,6 +129,9 @@ impl RouteTable {
             entries_max,
             direct: Trie::new(),
             shared: Trie::new(),
+            devices: Trie::new(),
+            stale: 0,
+            cursors: Default::default(),
             sources: BTreeMap::new(),
             heard: BTreeMap::new(),
             connected: Vec::new(),
@@ -125,7 +145,8 @@ impl RouteTable {
     }
 
     pub(super) const fn len(&self) -> usize {
-        self.direct.subscribers() + self.shared.subscribers()
+        self.direct.subscribers() + self.shared.subscribers() + self.devices.subscribers()
+            - self.stale
     }
 
     /// Returns how often a shard left this node. If the value changed during a lookup, repeat the
@@ -143,7 +164,8 @@ impl RouteTable {
     pub(in crate::broker) fn find(&self, topic: &str, found: &mut RemoteMatches) {
         found.dests.extend_from_slice(&self.blind);
         self.direct.for_each_match(topic, |hit| {
-            if let Match::Direct(dest, _) = hit
+            if let Match::Direct(dest, entry) = hit
+                && self.is_live(dest, entry.0)
                 && !found.dests.contains(dest)
             {
                 found.dests.push(*dest);
@@ -151,7 +173,9 @@ impl RouteTable {
         });
         self.shared.for_each_match(topic, |hit| {
             if let Match::Shared(group) = hit {
-                let there = group.iter().filter(|(dest, _)| !self.is_gone(dest));
+                let there = group
+                    .iter()
+                    .filter(|(dest, member)| self.is_eligible(dest, member));
                 found.shared.extend(there.map(|(dest, member)| Candidate {
                     filter: member.filter.clone(),
                     dest: *dest,
@@ -159,18 +183,55 @@ impl RouteTable {
                 }));
             }
         });
+        if DeviceTopics::may_cover(topic) {
+            self.find_devices(topic, found);
+        }
+    }
+
+    fn find_devices(&self, topic: &str, found: &mut RemoteMatches) {
+        for dest in &self.blind {
+            if let Dest::Node(node) = dest {
+                found.gateways.push((*node, None));
+            }
+        }
+        // Most shards advertise the same level, so the client's shard is computed once.
+        let mut client_shard = None;
+        self.devices.for_each_match(topic, |hit| match hit {
+            Match::Direct((dest, level), entry) if self.is_live(dest, entry.0) => match dest {
+                Dest::Node(node) => found.gateways.push((*node, Some(*level))),
+                Dest::Shard(shard) => {
+                    if client_shard.is_none_or(|(known, _)| known != *level) {
+                        let client = topic.split('/').nth(usize::from(*level));
+                        client_shard = client.map(|id| (*level, ShardId::for_key(id, self.shards)));
+                    }
+                    if client_shard == Some((*level, *shard)) && !found.dests.contains(dest) {
+                        found.dests.push(*dest);
+                    }
+                },
+            },
+            Match::Direct(..) | Match::Shared(_) => {},
+        });
     }
 
     /// Returns the destinations of a shared subscription, each with 1 if a member is connected
     /// there.
     pub(in crate::broker) fn members(&self, filter: &Filter) -> impl Iterator<Item = (Dest, u32)> {
         let members = self.shared.group(filter).into_iter().flat_map(Group::iter);
-        let there = members.filter(|(dest, _)| !self.is_gone(dest));
+        let there = members.filter(|(dest, member)| self.is_eligible(dest, member));
         there.map(|(dest, member)| (*dest, u32::from(member.connected)))
     }
 
-    fn is_gone(&self, dest: &Dest) -> bool {
-        matches!(dest, Dest::Node(node) if self.gone.contains(node))
+    fn is_eligible(&self, dest: &Dest, member: &Member) -> bool {
+        self.is_live(dest, member.generation)
+            && !matches!(dest, Dest::Node(node) if self.gone.contains(node))
+    }
+
+    fn is_live(&self, dest: &Dest, generation: Generation) -> bool {
+        self.stale == 0
+            || self
+                .sources
+                .get(dest)
+                .is_some_and(|source| generation >= source.oldest)
     }
 
     /// Returns a node's last advertised incarnation.
@@ -198,6 +259,7 @@ impl RouteTable {
         let mut wanted = !self.blind.is_empty();
         self.direct.for_each_match(topic, |_| wanted = true);
         self.shared.for_each_match(topic, |_| wanted = true);
+        self.devices.for_each_match(topic, |_| wanted = true);
         wanted
     }
 
@@ -235,12 +297,10 @@ impl RouteTable {
     fn forget_all(&mut self, nodes: &[NodeId]) {
         for node in nodes {
             self.heard.remove(node);
-            self.sources.remove(&Dest::Node(*node));
-        }
-        if !nodes.is_empty() {
-            let is_one = |dest: &Dest| matches!(dest, Dest::Node(node) if nodes.contains(node));
-            self.direct.retain(|dest, _| !is_one(dest));
-            self.shared.retain(|dest, _| !is_one(dest));
+            self.stale += self
+                .sources
+                .remove(&Dest::Node(*node))
+                .map_or(0, |old| old.entries);
         }
     }
 
@@ -257,17 +317,12 @@ impl RouteTable {
         }
         let source = Source {
             is_complete: true,
-            is_open: false,
             ..Source::new(self.me, term, self.next_generation())
         };
-        if self
+        self.stale += self
             .sources
             .insert(dest, source)
-            .is_some_and(|old| old.entries > 0)
-        {
-            self.direct.retain(|held, _| *held != dest);
-            self.shared.retain(|held, _| *held != dest);
-        }
+            .map_or(0, |old| old.entries);
         self.update_blind();
     }
 
@@ -276,7 +331,7 @@ impl RouteTable {
     pub(super) fn lost<'a>(
         &mut self,
         shard: ShardId,
-        wanted: impl IntoIterator<Item = (&'a Filter, bool)>,
+        wanted: impl IntoIterator<Item = (&'a Route, bool)>,
     ) {
         let dest = Dest::Shard(shard);
         let source = self.sources.get(&dest);
@@ -284,177 +339,40 @@ impl RouteTable {
             return;
         }
         self.losses += 1;
-        for (filter, connected) in wanted {
-            self.put(self.me, dest, filter.as_str(), connected);
+        for (route, connected) in wanted {
+            self.put(
+                self.me,
+                dest,
+                route.filter.as_str(),
+                route.client_level,
+                connected,
+            );
         }
         self.update_blind();
     }
 
-    /// Applies an advertisement.
-    pub(super) fn apply(&mut self, from: NodeId, said: &Advertisement) -> Applied {
-        let now = StreamPosition {
-            boot: said.boot,
-            stream: said.stream,
-            sequence: said.sequence,
-        };
-        let before = self.heard.get(&from);
-        let place = before.map(|heard| (heard.boot, heard.stream, heard.sequence));
-        let follows = match place {
-            Some((boot, stream, _)) if (boot, stream) > (now.boot, now.stream) => {
-                return Applied::Missed; // From an old incarnation or stream.
-            },
-            Some((boot, stream, sequence)) if (boot, stream) == (now.boot, now.stream) => {
-                if now.sequence < sequence {
-                    return Applied::Yes;
-                }
-                now.sequence <= sequence + 1
-            },
-            Some(_) | None => now.sequence == 0,
-        };
-        if !follows {
-            return Applied::Missed;
-        }
-        self.heard.insert(from, now);
-        let mut is_closed = false;
-        for item in &said.items {
-            is_closed |= self.apply_update(from, item);
-        }
-        if is_closed {
-            self.sweep();
-            self.update_blind();
-        }
-        Applied::Yes
+    pub(super) const fn has_stale(&self) -> bool {
+        self.stale > 0
     }
 
-    /// Applies one update. Returns true if it completes a snapshot.
-    fn apply_update(&mut self, from: NodeId, item: &RouteUpdate) -> bool {
-        match item {
-            RouteUpdate::Open { dest, term } => self.open(from, *dest, *term),
-            RouteUpdate::Put {
-                dest,
-                filter,
-                connected,
-            } => self.put(from, *dest, filter, *connected),
-            RouteUpdate::Remove { dest, filter } => self.remove(from, *dest, filter),
-            RouteUpdate::Close { dest, term } => {
-                let source = self.sources.get_mut(dest);
-                if let Some(source) = source.filter(|source| source.is_of(from, *term)) {
-                    source.is_complete = true;
-                    source.is_open = false;
-                    return true;
-                }
-            },
-        }
-        false
-    }
-
-    fn open(&mut self, from: NodeId, dest: Dest, term: Term) {
-        if matches!(dest, Dest::Node(node) if node != from) {
-            return;
-        }
-        let generation = self.next_generation();
-        match self.sources.get_mut(&dest) {
-            Some(source) if source.term > term => {}, // Outdated term.
-            Some(source) => {
-                // The filters of a local shard are in the router, not in this table, so wait for
-                // the full snapshot.
-                let was_here = source.from == self.me;
-                source.is_complete &= !was_here;
-                source.from = from;
-                source.term = term;
-                source.generation = generation;
-                source.is_open = true;
-                source.is_coarse = false;
-                source.fresh = 0;
-                if was_here {
-                    self.losses += 1;
-                    self.update_blind();
-                }
-            },
-            None => {
-                self.sources
-                    .insert(dest, Source::new(from, term, generation));
-            },
-        }
-    }
-
-    fn put(&mut self, from: NodeId, dest: Dest, filter: &str, connected: bool) {
-        let is_full = self.direct.subscribers() >= self.entries_max;
-        let Some(source) = self.sources.get_mut(&dest) else {
-            return;
-        };
-        // A later release may allow filters that this one cannot parse, and thus cannot match.
-        let filter = Filter::parse(filter, &Limits::default()).ok();
-        let filter = filter.filter(|filter| !is_full || filter.group().is_some());
-        let Some(filter) = filter else {
-            if source.from == from && !source.is_coarse {
-                source.is_coarse = true;
-                tracing::warn!(
-                    ?dest,
-                    "too many topic filters: forwarding all messages to this destination"
-                );
-                self.update_blind();
-            }
-            return;
-        };
-        if source.from != from {
-            return;
-        }
-        let generation = source.generation;
-        let before = if filter.group().is_some() {
-            let member = Member {
-                generation,
-                connected,
-                filter: filter.clone(),
-            };
-            self.shared
-                .insert(&filter, dest, member)
-                .map(|old| old.generation)
-        } else {
-            self.direct
-                .insert(&filter, dest, DirectEntry(generation))
-                .map(|old| old.0)
-        };
-        source.entries += usize::from(before.is_none());
-        source.fresh += usize::from(before != Some(generation));
-    }
-
-    fn remove(&mut self, from: NodeId, dest: Dest, filter: &str) {
-        let Some(source) = self.sources.get_mut(&dest).filter(|s| s.from == from) else {
-            return;
-        };
-        let Ok(filter) = Filter::parse(filter, &Limits::default()) else {
-            return;
-        };
-        let removed = if filter.group().is_some() {
-            self.shared.remove(&filter, &dest).map(|old| old.generation)
-        } else {
-            self.direct.remove(&filter, &dest).map(|old| old.0)
-        };
-        source.entries -= usize::from(removed.is_some());
-        source.fresh -= usize::from(removed == Some(source.generation));
-    }
-
-    /// Removes entries that the latest snapshot did not repeat.
-    fn sweep(&mut self) {
-        let is_stale = |source: &Source| !source.is_open && source.entries > source.fresh;
-        if !self.sources.values().any(is_stale) {
-            return;
-        }
-        let sources = &self.sources;
-        let keeps = |dest: &Dest, generation: Generation| {
-            sources
+    /// Frees the stale entries in the next slice of the table.
+    pub(super) fn sweep(&mut self) {
+        let mut keep = |dest: &Dest, generation: Generation| {
+            let is_live = self
+                .sources
                 .get(dest)
-                .is_some_and(|source| source.is_open || generation >= source.generation)
+                .is_some_and(|source| generation >= source.oldest);
+            self.stale -= usize::from(!is_live);
+            is_live
         };
-        self.direct.retain(|dest, wanted| keeps(dest, wanted.0));
-        self.shared
-            .retain(|dest, member| keeps(dest, member.generation));
-        for source in self.sources.values_mut() {
-            if !source.is_open {
-                source.entries = source.fresh;
-            }
-        }
+        let [direct, shared, devices] = &mut self.cursors;
+        self.direct
+            .sweep(direct, SWEEP_NODES, |dest, entry| keep(dest, entry.0));
+        self.shared.sweep(shared, SWEEP_NODES, |dest, member| {
+            keep(dest, member.generation)
+        });
+        self.devices
+            .sweep(devices, SWEEP_NODES, |(dest, _), entry| keep(dest, entry.0));
     }
 
     /// Recomputes the blind destinations.
@@ -480,8 +398,8 @@ impl Source {
             from,
             term,
             generation,
+            oldest: generation,
             is_complete: false,
-            is_open: true,
             is_coarse: false,
             entries: 0,
             fresh: 0,

@@ -160,6 +160,7 @@ impl Routing {
             message: Arc::clone(message),
             patience,
             lender: None,
+            relay: None,
         }
     }
 

@@ -74,6 +74,7 @@ impl Routing {
             message: Arc::clone(&pick.message),
             patience: RetryPolicy::from_retry_flag(pick.is_patient),
             lender: matches!(pick.dest, Dest::Node(_)).then_some(from),
+            relay: None,
         };
         if let Dest::Shard(shard) = pick.dest
             && !self.is_served(&self.routes.loaded_shards(), shard)

@@ -101,7 +101,7 @@ impl Sessions {
                     .is_some();
             }
         }
-        let answer = node.map(|node| self.routing.request_page(node, asked));
+        let answer = node.map(|node| self.routing.look_up_retained(node, asked));
         let (sessions, mailbox) = (Arc::downgrade(self), Arc::clone(mailbox));
         tokio::spawn(async move {
             let page = match answer {

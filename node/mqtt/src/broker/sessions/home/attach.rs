@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use tokio::task::coop::consume_budget;
 use umbel_actors::Missed;
 use umbel_core::{
     cluster::Release,
@@ -190,7 +191,13 @@ impl Sessions {
         } else {
             SessionEpoch::default()
         };
-        let home = Arc::new(Mailbox::durable(client.clone(), shard, term, began, floor));
+        let home = Arc::new(Mailbox::durable(
+            client.clone(),
+            self.common.summaries.of(shard),
+            term,
+            began,
+            floor,
+        ));
         place.insert(Arc::clone(&home));
         Ok(home)
     }
@@ -247,9 +254,13 @@ impl Sessions {
     }
 
     /// Detaches the proxies of failed gateways.
-    pub(super) fn detach_lost(&self, is_lost: impl Fn(NodeId, umbel_storage::nodes::Boot) -> bool) {
-        let mut lost = Vec::new();
-        self.homes.for_each(|home| {
+    pub(super) async fn detach_lost(
+        &self,
+        is_lost: impl Fn(NodeId, umbel_storage::nodes::Boot) -> bool,
+    ) {
+        let mut lost = 0_usize;
+        for home in self.homes.iter() {
+            consume_budget().await;
             let mut state = home.lock();
             let gone = state
                 .gateway
@@ -261,17 +272,12 @@ impl Sessions {
             if gone {
                 home.detach_proxy(&mut state, None);
                 drop(state);
-                lost.push(Arc::clone(home));
+                self.routing.groups_changed(&home);
+                lost += 1;
             }
-        });
-        for home in &lost {
-            self.routing.groups_changed(home);
         }
-        if !lost.is_empty() {
-            tracing::info!(
-                sessions = lost.len(),
-                "detached sessions from failed gateways"
-            );
+        if lost > 0 {
+            tracing::info!(sessions = lost, "detached sessions from failed gateways");
         }
     }
 

@@ -36,7 +36,7 @@ use umbel_storage::nodes::Boot;
 
 pub(crate) use self::{attach::AttachRejection, shards::DurableSessions};
 use crate::broker::{
-    mailbox::{Inbound, Mailbox},
+    mailbox::{Inbound, LinkProgress, Mailbox},
     ticket::Pending,
 };
 
@@ -60,6 +60,18 @@ pub(crate) struct AttachedProxy {
 }
 
 impl AttachedProxy {
+    pub(crate) const fn remote_progress(&self) -> Option<LinkProgress> {
+        let ProxyLocation::Remote(peer) = self.sink else {
+            return None;
+        };
+        Some(LinkProgress {
+            peer,
+            generation: self.generation,
+            messages: self.pushed,
+            acks: self.acked,
+        })
+    }
+
     /// Returns the maximum number of unacknowledged messages to the client.
     pub(crate) fn window(&self) -> u16 {
         u16::try_from(self.window).unwrap_or(u16::MAX)

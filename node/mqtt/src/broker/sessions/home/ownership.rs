@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use tokio::task::coop::consume_budget;
 use umbel_core::{
     ids::{NodeId, SessionEpoch, ShardId, Term},
     supervision::critical,
@@ -19,6 +20,7 @@ use super::shards::{GENERATION_SHIFT, Readiness};
 use crate::broker::{
     fleet::SessionLookup,
     sessions::{Sessions, recover::Recovered},
+    ticket::start_critical,
 };
 
 /// Retry delay for loading a shard and for queries to the fleet.
@@ -40,7 +42,7 @@ impl Sessions {
                         .homes
                         .transition(shard, before, Readiness::Recovering(term))
                     {
-                        self.unload_shard(shard, before);
+                        self.start_unload(shard);
                         let sessions = Arc::clone(self);
                         tokio::spawn(critical("session_loading", async move {
                             sessions.load_shard(shard, term).await;
@@ -51,7 +53,7 @@ impl Sessions {
                 // owner is known.
                 (Readiness::Ready(known), None) if self.has_newer_owner(shard, known) => {
                     if self.homes.transition(shard, before, Readiness::Absent) {
-                        self.unload_shard(shard, before);
+                        self.start_unload(shard);
                     }
                 },
                 (_, None) => {},
@@ -66,19 +68,27 @@ impl Sessions {
             .is_some_and(|owner| owner.term > known && owner.node != self.common.nodes.me())
     }
 
-    /// Unloads the sessions of a shard. Their rows stay for the next owner.
-    fn unload_shard(self: &Arc<Self>, shard: ShardId, before: Readiness) {
-        if let Readiness::Ready(term) = before {
-            self.routing.shard_lost(shard);
-            tracing::debug!(%shard, term = term.0, "sessions unloaded");
-        }
-        let mut here = Vec::new();
-        self.homes.for_each(|home| {
-            if home.shard() == shard {
-                here.push(Arc::clone(home));
+    fn start_unload(self: &Arc<Self>, shard: ShardId) {
+        let sessions = Arc::clone(self);
+        start_critical("session_unloading", async move {
+            let _turn = sessions.homes.lock_for_load(shard).await;
+            // A load that got the lock first has unloaded the old sessions itself.
+            if !matches!(sessions.homes.readiness(shard), Readiness::Ready(_)) {
+                sessions.unload_shard(shard).await;
             }
         });
-        for home in here {
+    }
+
+    /// Unloads the sessions of a shard, under its load lock. Their rows stay for the next owner.
+    async fn unload_shard(&self, shard: ShardId) {
+        self.routing.shard_lost(shard).await;
+        for home in self.homes.of_shard(shard) {
+            // The work grows with the subscriptions.
+            let subscriptions = home.lock().subscriptions.len();
+            for _ in 0..=subscriptions / 8 {
+                consume_budget().await;
+            }
+
             let mut place = self.homes.lock(home.client());
             if place
                 .get(home.client())
@@ -113,13 +123,14 @@ impl Sessions {
 
     async fn try_load_shard(self: &Arc<Self>, shard: ShardId, term: Term) -> bool {
         let recovering = Readiness::Recovering(term);
+        self.unload_shard(shard).await;
         let found = self.recover_in(shard, term).await;
         let found = found.filter(|_| {
             let ready = Readiness::Ready(term);
             self.homes.transition(shard, recovering, ready)
         });
         let Some(found) = found else {
-            self.unload_shard(shard, recovering);
+            self.unload_shard(shard).await;
             return false;
         };
         self.routing.shard_ready(shard, term);
@@ -169,15 +180,14 @@ impl Sessions {
     /// Ends the shard's recovered sessions that the fleet does not know, once the fleet has
     /// recovered.
     async fn end_orphans_of(self: &Arc<Self>, shard: ShardId) {
-        let mut recovered = Vec::new();
-        self.homes.for_each(|home| {
-            if home.shard() == shard && home.epoch() == SessionEpoch::default() {
-                recovered.push(Arc::clone(home));
-            }
-        });
+        let mut recovered: Vec<_> = self.homes.of_shard(shard).collect();
         let (mut tries, mut ended) = (0, 0_usize);
         while !recovered.is_empty() && tries < ORPHAN_TRIES && self.is_shard_ready(shard) {
-            recovered.retain(|home| {
+            for home in std::mem::take(&mut recovered) {
+                consume_budget().await;
+                if home.epoch() != SessionEpoch::default() {
+                    continue;
+                }
                 let known = self.common.fleet().map_or(SessionLookup::Unknown, |fleet| {
                     fleet.lookup_session(home.client())
                 });
@@ -185,8 +195,10 @@ impl Sessions {
                     self.end_durable(home.client(), SessionEpoch::default());
                     ended += 1;
                 }
-                known == SessionLookup::Unknown
-            });
+                if known == SessionLookup::Unknown {
+                    recovered.push(home);
+                }
+            }
             tries += 1;
             tokio::time::sleep(TICK).await;
         }
@@ -197,15 +209,19 @@ impl Sessions {
 
     /// Detaches the proxies of failed gateways and redistributes their shared subscription
     /// messages.
-    pub(in crate::broker) fn follow_gateways(&self, peers: &[Peer]) {
+    pub(in crate::broker) fn follow_gateways(self: &Arc<Self>, peers: &[Peer]) {
         let state: BTreeMap<NodeId, Peer> = peers.iter().map(|peer| (peer.node, *peer)).collect();
-        let is_lost = |node, boot: Boot| {
+        let is_lost = move |node, boot: Boot| {
             state.get(&node).is_none_or(|peer| {
                 peer.reach == Reachability::Gone || peer.boot.is_some_and(|now| now > boot)
             })
         };
-        self.detach_lost(is_lost);
-        self.redistribute(self.routing.reclaim(is_lost));
+        let reclaimed = self.routing.reclaim(&is_lost);
+        let sessions = Arc::clone(self);
+        start_critical("gateway_detach", async move {
+            sessions.detach_lost(is_lost).await;
+        });
+        self.redistribute(reclaimed);
     }
 }
 

@@ -50,6 +50,19 @@ impl Sessions {
                 return self.serve_unsubscribe(&speaker, &filters);
             },
             SessionRequest::Hold(held) => Err(SessionResponse::Lost(self.reconcile(from, &held))),
+            SessionRequest::Digests(shards) => {
+                let digests = shards.into_iter().map(|shard| {
+                    let summary = self.common.summaries.of(shard);
+                    summary
+                        .indexes
+                        .lock()
+                        .homes
+                        .get(&from)
+                        .cloned()
+                        .unwrap_or_default()
+                });
+                Err(SessionResponse::Digests(digests.collect()))
+            },
         };
         Box::pin(async move {
             match answer {

@@ -43,14 +43,14 @@ pub(crate) struct DurableSessions {
     /// Shard ownership can change. False on a standalone node.
     following: AtomicBool,
     shards: Box<[Mutex<Shard>]>,
-    /// Serializes the loads of a shard across terms.
+    /// Serializes the loads and unloads of a shard across terms.
     taking_up: Box<[tokio::sync::Mutex<()>]>,
 }
 
 impl DurableSessions {
     pub(crate) fn new(shards: u16) -> Self {
         Self {
-            table: Mailboxes::default(),
+            table: Mailboxes::new(shards),
             following: AtomicBool::new(false),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             taking_up: (0..shards).map(|_| tokio::sync::Mutex::default()).collect(),
@@ -75,8 +75,13 @@ impl DurableSessions {
         self.table.page(after, limit)
     }
 
-    pub(crate) fn for_each(&self, visit: impl FnMut(&Arc<Mailbox>)) {
-        self.table.for_each(visit);
+    /// See [`Mailboxes::iter`].
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Arc<Mailbox>> {
+        self.table.iter()
+    }
+
+    pub(super) fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = Arc<Mailbox>> {
+        self.table.of_shard(shard)
     }
 
     /// Enables ownership tracking. Returns false if it was already enabled.

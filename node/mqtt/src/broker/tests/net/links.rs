@@ -30,6 +30,7 @@ pub(super) struct Inner {
     pub(super) breaks: BTreeMap<Direction, u64>,
     ways: BTreeMap<Direction, mpsc::Sender<(u64, LinkMessage)>>,
     pub(super) parcels: u64,
+    bytes: usize,
 }
 
 /// A one-shot hook for a node's next access to a shard.
@@ -46,6 +47,11 @@ pub(in super::super) struct Links {
 }
 
 impl Links {
+    /// Returns the size of the requests and notifications sent so far.
+    pub(in super::super) fn sent_bytes(&self) -> usize {
+        self.inner.lock().bytes
+    }
+
     /// Moves a shard without notifying any node.
     pub(in super::super) fn move_shard(
         &self,
@@ -84,6 +90,8 @@ impl Links {
             return Err(PeerError::Busy(way.1));
         }
         inner.parcels += 1;
+        let (LinkMessage::Request(bytes, _) | LinkMessage::Notification(bytes)) = &parcel;
+        inner.bytes += bytes.len();
         let breaks = inner.breaks.get(&way).copied().unwrap_or_default();
         let sender = inner.ways.entry(way).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(LINK_CAPACITY);

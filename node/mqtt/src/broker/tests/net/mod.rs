@@ -109,7 +109,7 @@ pub(super) struct TestCluster {
     pub(super) sites: Vec<TestNode>,
     pub(super) links: Arc<Links>,
     records: Arc<Mutex<BTreeMap<ClientId, super::fixture::Record>>>,
-    config: Config,
+    configs: BTreeMap<u64, Config>,
 }
 
 pub(super) const SHARDS: u16 = 8;
@@ -123,6 +123,10 @@ impl TestCluster {
     pub(super) async fn with(nodes: u64, change: impl FnOnce(&mut Config)) -> Self {
         let mut config = Config::default();
         change(&mut config);
+        Self::with_each(nodes, |_| config.clone()).await
+    }
+
+    pub(super) async fn with_each(nodes: u64, config: impl Fn(u64) -> Config) -> Self {
         let ledger = MemoryLedger::new(SHARDS);
         let links = Arc::<Links>::default();
         for shard in (0..SHARDS).map(ShardId) {
@@ -139,7 +143,7 @@ impl TestCluster {
             sites: Vec::new(),
             links,
             records: Arc::default(),
-            config,
+            configs: (1..=nodes).map(|node| (node, config(node))).collect(),
         };
         for id in (1..=nodes).map(NodeId) {
             let site = net.build_node(id, Boot(1), nodes);
@@ -176,7 +180,7 @@ impl TestCluster {
             links: Arc::clone(&self.links),
         };
         let broker = Broker::new(
-            self.config.clone(),
+            self.configs.get(&id.0).cloned().unwrap_or_default(),
             Arc::new(ledger),
             Arc::clone(&self.clock) as Arc<dyn Clock>,
             Arc::clone(&view) as Arc<dyn Nodes>,

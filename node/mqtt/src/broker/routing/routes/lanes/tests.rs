@@ -19,6 +19,7 @@ fn letter(count: u64, bytes: usize) -> Envelope {
         message: Arc::new(message),
         patience: RetryPolicy::Never,
         lender: None,
+        relay: None,
     }
 }
 

@@ -11,7 +11,7 @@ use umbel_core::{
 use umbel_storage::{Boot, Peer, Reachability};
 
 use super::{
-    local::{Cursor, LocalFilters},
+    local::{Cursor, LocalFilters, Route},
     table::{Applied, Candidate, RemoteMatches, RouteTable},
 };
 use crate::broker::peers::routes::{Advertisement, Dest};
@@ -19,8 +19,11 @@ use crate::broker::peers::routes::{Advertisement, Dest};
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
 
-fn filter(text: &str) -> Filter {
-    Filter::parse(text, &Limits::default()).expect("a filter")
+fn filter(text: &str) -> Route {
+    Route::new(
+        &Filter::parse(text, &Limits::default()).expect("a filter"),
+        None,
+    )
 }
 
 fn find(table: &RouteTable, topic: &str) -> BTreeSet<Dest> {
@@ -312,7 +315,7 @@ fn group_connectivity_is_advertised_on_change() {
         found.shared
     };
     let member = |connected| Candidate {
-        filter: group.clone(),
+        filter: group.filter.clone(),
         dest: shard,
         connected,
     };
@@ -397,4 +400,36 @@ fn a_late_recovery_does_not_override_a_newer_owner() {
     table.lost(shard, []);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
     assert_eq!(find(&table, "b"), [].into());
+}
+
+#[test]
+fn the_filters_of_a_gained_shard_are_ignored_at_once_and_freed_in_slices() {
+    let shard = ShardId(0);
+    let mut local = LocalFilters::default();
+    for dest in [Dest::Node(A), Dest::Shard(shard)] {
+        local.claim(dest, Term(1));
+    }
+    local.add(Dest::Node(A), &filter("a/7"));
+    for number in 0..7_000 {
+        local.add(Dest::Shard(shard), &filter(&format!("a/{number}")));
+    }
+    let mut table = RouteTable::new(B, 1, 10_000);
+    Advertiser::new(Boot(1)).send_all(&local, A, &mut table);
+
+    table.gained(shard, Term(2));
+    assert_eq!(
+        (find(&table, "a/7"), table.len()),
+        ([Dest::Node(A)].into(), 1)
+    );
+    table.lost(shard, [(&filter("a/8"), false)]);
+
+    for _ in 0..4 {
+        assert!(table.has_stale());
+        table.sweep();
+    }
+    assert!(!table.has_stale());
+    assert_eq!(
+        (find(&table, "a/8"), table.len()),
+        ([Dest::Shard(shard)].into(), 2)
+    );
 }

@@ -17,6 +17,7 @@ enum Step {
     MarkDead(usize, usize),
     /// A shard goes to a node.
     Move(u8, usize),
+    Sweep(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -27,6 +28,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (node.clone(), node.clone(), prop::collection::vec(any::<bool>(), 1..4))
             .prop_map(|(from, to, lost)| Step::Advertise(from, to, lost)),
         1 => (node.clone(), node.clone()).prop_map(|(from, to)| Step::MarkDead(from, to)),
+        1 => node.clone().prop_map(Step::Sweep),
         1 => (0..2_u8, node).prop_map(|(shard, node)| Step::Move(shard, node)),
     ]
 }
@@ -145,6 +147,10 @@ impl Cluster {
                 }
             },
             Step::MarkDead(..) => {},
+            Step::Sweep(node) => {
+                self.tables[*node].sweep();
+                assert!(!self.tables[*node].has_stale());
+            },
             Step::Move(shard, to) => self.move_shard(*shard, *to),
         }
     }
@@ -170,7 +176,7 @@ impl Cluster {
         self.terms[at] += 1;
         self.owners[at] = to;
         let wanted: Vec<_> = self.locals[from]
-            .filters_of(dest)
+            .filters_of(dest, None)
             .map(|(filter, connected)| (filter.clone(), connected))
             .collect();
         let wanted_here = wanted
@@ -224,7 +230,7 @@ impl Cluster {
                         Dest::Node(of) => *of == id(node),
                         Dest::Shard(of) => self.owners[usize::from(of.0)] == node,
                     };
-                    let wants = filter(&text(*number));
+                    let wants = filter(&text(*number)).filter;
                     if *count == 0 || is_mine || !umbel_core::topic::matches(wants.pattern(), topic)
                     {
                         continue;

@@ -1,0 +1,300 @@
+//! Fan-out to local sessions. A large one, a *broadcast*, runs in slices that await their commit.
+//!
+//! Later messages of the same publisher or on the same topic wait for a broadcast, which keeps
+//! their order. Other messages do not wait.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use futures_util::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::{sync::Semaphore, task::yield_now};
+use umbel_core::{
+    ids::{ClientId, ShardId},
+    message::{Message, Qos},
+    supervision::critical,
+};
+
+use super::{Routing, router::Receiver};
+use crate::broker::{
+    delivery::cost,
+    metrics::{self, DropReason},
+    retry::RetryPolicy,
+    ticket::{Completer, Outcome, Pending, Ticket},
+};
+
+/// A fan-out to more sessions is a broadcast.
+const INLINE_RECEIVERS_MAX: usize = 16_384;
+/// A fan-out that stores more bytes is a broadcast.
+const INLINE_BYTES_MAX: usize = 4 << 20;
+const SLICE_RECEIVERS: usize = 512;
+const SLICE_BYTES: usize = 512 << 10;
+/// Shards that one broadcast writes to at a time.
+const SHARDS_AT_ONCE: usize = 8;
+/// Uncommitted slices of all broadcasts.
+const SLICES_MAX: usize = 32;
+/// Memory of deferred fan-outs above which their local publishers are paused.
+const PAUSE_BYTES: usize = 16 << 20;
+/// Memory of deferred fan-outs above which further ones are rejected.
+const DEFERRED_BYTES_MAX: usize = 128 << 20;
+/// Accounted size of a deferred fan-out's task and tickets.
+const TASK_BYTES: usize = 2_048;
+
+/// The outcomes of a fan-out.
+pub(super) struct Enqueued {
+    /// The commits for durable sessions. A shard may appear more than once.
+    pub(super) rows: Vec<(ShardId, Pending)>,
+    /// Completes when the message was offered to every session.
+    pub(super) queued: Pending,
+}
+
+impl Enqueued {
+    pub(super) fn all(self) -> Pending {
+        self.rows
+            .into_iter()
+            .fold(self.queued, |all, (_, commit)| all.and(commit))
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum OrderKey {
+    Publisher(Option<ClientId>),
+    Topic(String),
+}
+
+impl OrderKey {
+    fn of(message: &Message) -> [Self; 2] {
+        [
+            Self::Publisher(message.publisher.clone()),
+            Self::Topic(message.topic.clone()),
+        ]
+    }
+}
+
+/// The deferred fan-outs: broadcasts, and the messages that wait for them.
+pub(crate) struct Broadcasts {
+    /// The last deferred fan-out of each key.
+    last: Mutex<BTreeMap<OrderKey, Pending>>,
+    bytes: AtomicUsize,
+    slices: Semaphore,
+}
+
+impl Default for Broadcasts {
+    fn default() -> Self {
+        Self {
+            last: Mutex::default(),
+            bytes: AtomicUsize::new(0),
+            slices: Semaphore::new(SLICES_MAX),
+        }
+    }
+}
+
+impl Broadcasts {
+    /// Returns the fan-out that a client must wait for before it publishes again.
+    pub(crate) fn backlog(&self, client: &ClientId) -> Option<Pending> {
+        if self.bytes.load(Ordering::Acquire) < PAUSE_BYTES {
+            return None;
+        }
+        self.last
+            .lock()
+            .get(&OrderKey::Publisher(Some(client.clone())))
+            .cloned()
+    }
+
+    fn blocks(&self, message: &Message) -> bool {
+        self.bytes.load(Ordering::Acquire) > 0
+            && OrderKey::of(message)
+                .iter()
+                .any(|key| self.last.lock().contains_key(key))
+    }
+
+    /// Registers a fan-out and returns its predecessors, or `None` at the memory limit.
+    fn register(&self, message: &Message, bytes: usize, queued: &Pending) -> Option<Vec<Pending>> {
+        let mut last = self.last.lock();
+        if self.bytes.load(Ordering::Acquire) >= DEFERRED_BYTES_MAX {
+            return None;
+        }
+        self.bytes.fetch_add(bytes, Ordering::AcqRel);
+        Some(
+            OrderKey::of(message)
+                .into_iter()
+                .filter_map(|key| last.insert(key, queued.clone()))
+                .collect(),
+        )
+    }
+
+    fn release(&self, message: &Message, bytes: usize) {
+        let mut last = self.last.lock();
+        for key in OrderKey::of(message) {
+            if last.get(&key).and_then(Pending::known).is_some() {
+                last.remove(&key);
+            }
+        }
+        self.bytes.fetch_sub(bytes, Ordering::AcqRel);
+    }
+}
+
+/// The receivers that need a row in one shard, or those that need none.
+struct Group {
+    receivers: Vec<Receiver>,
+    committed: Option<Completer>,
+}
+
+struct DeferredFanOut {
+    routing: Arc<Routing>,
+    message: Arc<Message>,
+    policy: RetryPolicy,
+    is_broadcast: bool,
+}
+
+impl Routing {
+    /// Queues a message for local sessions, before this returns unless it is or follows a broadcast.
+    pub(super) fn enqueue_all(
+        self: &Arc<Self>,
+        message: &Arc<Message>,
+        receivers: Vec<Receiver>,
+        policy: RetryPolicy,
+    ) -> Enqueued {
+        let is_broadcast = is_broadcast(message, &receivers);
+        if is_broadcast || !receivers.is_empty() && self.broadcasts.blocks(message) {
+            let fan_out = DeferredFanOut {
+                routing: Arc::clone(self),
+                message: Arc::clone(message),
+                // If a busy shard failed one slice, the publisher would repeat them all.
+                policy: if is_broadcast {
+                    RetryPolicy::WhileBusy
+                } else {
+                    policy
+                },
+                is_broadcast,
+            };
+            return fan_out.start(receivers);
+        }
+        let mut batch = self.batch(policy);
+        for receiver in receivers {
+            self.enqueue_for(message, receiver, &mut batch);
+        }
+        Enqueued {
+            rows: batch.commit_each(),
+            queued: Pending::Ready(Outcome::NoMatch),
+        }
+    }
+}
+
+impl DeferredFanOut {
+    fn start(self, receivers: Vec<Receiver>) -> Enqueued {
+        let count = receivers.len();
+        let bytes = TASK_BYTES + cost(&self.message) + count * size_of::<Receiver>();
+        let mut groups = BTreeMap::new();
+        let mut rows = Vec::new();
+        for receiver in receivers {
+            let shard = needs_row(&self.message, &receiver).then(|| receiver.mailbox.shard());
+            let group = groups.entry(shard).or_insert_with(|| Group {
+                receivers: Vec::new(),
+                committed: shard.map(|shard| {
+                    let (committed, ticket) = Ticket::pair();
+                    rows.push((shard, Pending::Waiting(ticket)));
+                    committed
+                }),
+            });
+            group.receivers.push(receiver);
+        }
+
+        let (finished, ticket) = Ticket::pair();
+        let queued = Pending::Waiting(ticket);
+        let Some(predecessors) = self
+            .routing
+            .broadcasts
+            .register(&self.message, bytes, &queued)
+        else {
+            metrics::dropped(DropReason::QueueFull, count);
+            for completer in groups
+                .into_values()
+                .filter_map(|group| group.committed)
+                .chain([finished])
+            {
+                completer.complete(Outcome::QuotaExceeded);
+            }
+            return Enqueued { rows, queued };
+        };
+
+        tokio::spawn(critical("broadcast", async move {
+            for predecessor in predecessors {
+                predecessor.outcome().await;
+            }
+            stream::iter(groups.into_values())
+                .for_each_concurrent(SHARDS_AT_ONCE, |group| self.deliver(group))
+                .await;
+            finished.complete(Outcome::Done);
+            self.routing.broadcasts.release(&self.message, bytes);
+        }));
+        Enqueued { rows, queued }
+    }
+
+    async fn deliver(&self, group: Group) {
+        let mut receivers = group.receivers.into_iter();
+        let Some(committed) = group.committed else {
+            while receivers.len() > SLICE_RECEIVERS {
+                self.enqueue(receivers.by_ref().take(SLICE_RECEIVERS));
+                yield_now().await;
+            }
+            self.enqueue(receivers);
+            return;
+        };
+        if !self.is_broadcast {
+            // The log keeps the order from here on, so the next message need not wait for the commit.
+            self.enqueue(receivers).then(|outcome| {
+                committed.complete(outcome);
+                outcome
+            });
+            return;
+        }
+
+        let slice = (SLICE_BYTES / cost(&self.message)).clamp(1, SLICE_RECEIVERS);
+        let mut outcome = Outcome::Done;
+        while receivers.len() > 0 && outcome.is_done() {
+            let _permit = self.routing.broadcasts.slices.acquire().await;
+            outcome = self.enqueue(receivers.by_ref().take(slice)).outcome().await;
+            yield_now().await;
+        }
+        metrics::dropped(DropReason::NotStored, receivers.len());
+        committed.complete(outcome);
+    }
+
+    /// Fails if a session has moved since the lookup, so that its next owner gets the message.
+    fn enqueue(&self, receivers: impl Iterator<Item = Receiver>) -> Pending {
+        let mut batch = self.routing.batch(self.policy);
+        let mut outcome = Outcome::Done;
+        for receiver in receivers {
+            let home = needs_row(&self.message, &receiver).then(|| Arc::clone(&receiver.mailbox));
+            let is_present = self
+                .routing
+                .enqueue_for(&self.message, receiver, &mut batch);
+            if !is_present && home.is_some_and(|home| !home.is_terminated()) {
+                outcome = Outcome::Unavailable;
+            }
+        }
+        batch.commit().and(Pending::Ready(outcome))
+    }
+}
+
+fn is_broadcast(message: &Message, receivers: &[Receiver]) -> bool {
+    let is_large = |rows: usize| rows > 1 && rows.saturating_mul(cost(message)) > INLINE_BYTES_MAX;
+    receivers.len() > INLINE_RECEIVERS_MAX
+        || is_large(receivers.len())
+            && is_large(
+                receivers
+                    .iter()
+                    .filter(|receiver| needs_row(message, receiver))
+                    .count(),
+            )
+}
+
+fn needs_row(message: &Message, receiver: &Receiver) -> bool {
+    message.qos.min(receiver.qos) > Qos::AtMostOnce && receiver.mailbox.is_durable()
+}

@@ -1,0 +1,89 @@
+//! Delivery requests that outlast the RPC timeout.
+//!
+//! A [broadcast](crate::broker::routing::broadcast) can take many seconds. The sender polls for its
+//! result, so that it can tell a working node from a failed one and does not send the message again.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time;
+use umbel_actors::ports::BoxFuture;
+use umbel_core::{cluster::Release, ids::NodeId, supervision::critical};
+use umbel_storage::PeerError;
+
+use super::{FORWARD_TIMEOUT, Routing, serve::PendingDelivery};
+use crate::broker::peers::{
+    PeerRequest, PeerResponse,
+    routes::{Deliver, MessageId, RouteRequest, RouteResponse},
+};
+
+/// Time for which a poll waits for the result.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for which a result waits for the next poll.
+const RESULT_RETENTION: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct DeliveriesInProgress(Arc<Mutex<BTreeMap<(NodeId, MessageId), PendingDelivery>>>);
+
+impl Routing {
+    /// Sends a message to a node. The request is enqueued before this returns.
+    pub(super) fn request_delivery(
+        &self,
+        node: NodeId,
+        deliver: Deliver,
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
+        let id = deliver.id;
+        let peers = Arc::clone(&self.common.peers);
+        let send =
+            move |request| peers.request(node, PeerRequest::Routes(request), FORWARD_TIMEOUT);
+        let first = send(RouteRequest::Deliver(deliver));
+        Box::pin(async move {
+            let mut response = first.await?;
+            while matches!(response, PeerResponse::Routes(RouteResponse::InProgress)) {
+                response = send(RouteRequest::AwaitDelivery(id)).await?;
+            }
+            Ok(response)
+        })
+    }
+
+    pub(in crate::broker::routing) fn handle_delivery_request(
+        self: &Arc<Self>,
+        from: NodeId,
+        deliver: &Deliver,
+    ) -> BoxFuture<'static, Result<RouteResponse, String>> {
+        let delivery = self.handle_deliver(from, deliver);
+        let key = (from, deliver.id);
+        if delivery.is_deferred() && self.common.nodes.oldest_release() >= Release::V0_4 {
+            let deliveries = Arc::clone(&self.routes.in_progress.0);
+            // A retry has the same ID but other recipients, so it must not share the result.
+            let mut is_first = false;
+            deliveries.lock().entry(key).or_insert_with(|| {
+                is_first = true;
+                delivery.clone()
+            });
+            if is_first {
+                tokio::spawn(critical("delivery_result", async move {
+                    delivery.reply().await;
+                    time::sleep(RESULT_RETENTION).await;
+                    deliveries.lock().remove(&key);
+                }));
+                return self.poll_delivery(from, deliver.id);
+            }
+        }
+        Box::pin(async move { Ok(delivery.reply().await) })
+    }
+
+    pub(in crate::broker::routing) fn poll_delivery(
+        &self,
+        from: NodeId,
+        id: MessageId,
+    ) -> BoxFuture<'static, Result<RouteResponse, String>> {
+        let delivery = self.routes.in_progress.0.lock().get(&(from, id)).cloned();
+        Box::pin(async move {
+            let delivery = delivery.ok_or("the result of the delivery has expired")?;
+            Ok(time::timeout(POLL_TIMEOUT, delivery.reply())
+                .await
+                .unwrap_or(RouteResponse::InProgress))
+        })
+    }
+}

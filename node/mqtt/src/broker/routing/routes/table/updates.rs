@@ -1,0 +1,202 @@
+//! Applies advertisements to the routing table.
+
+use umbel_core::{
+    ids::{NodeId, Term},
+    topic::{Filter, Limits},
+};
+
+use super::{Applied, DirectEntry, Generation, Member, RouteTable, Source, StreamPosition};
+use crate::broker::peers::routes::{Advertisement, Dest, RouteUpdate};
+
+impl RouteTable {
+    /// Applies an advertisement.
+    pub(in crate::broker::routing::routes) fn apply(
+        &mut self,
+        from: NodeId,
+        said: &Advertisement,
+    ) -> Applied {
+        let now = StreamPosition {
+            boot: said.boot,
+            stream: said.stream,
+            sequence: said.sequence,
+        };
+        let before = self.heard.get(&from);
+        let place = before.map(|heard| (heard.boot, heard.stream, heard.sequence));
+        let follows = match place {
+            Some((boot, stream, _)) if (boot, stream) > (now.boot, now.stream) => {
+                return Applied::Missed; // From an old incarnation or stream.
+            },
+            Some((boot, stream, sequence)) if (boot, stream) == (now.boot, now.stream) => {
+                if now.sequence < sequence {
+                    return Applied::Yes;
+                }
+                now.sequence <= sequence + 1
+            },
+            Some(_) | None => now.sequence == 0,
+        };
+        if !follows {
+            return Applied::Missed;
+        }
+        self.heard.insert(from, now);
+        let mut is_closed = false;
+        for item in &said.items {
+            is_closed |= self.apply_update(from, item);
+        }
+        if is_closed {
+            self.update_blind();
+        }
+        Applied::Yes
+    }
+
+    /// Applies one update. Returns true if it completes a snapshot.
+    fn apply_update(&mut self, from: NodeId, item: &RouteUpdate) -> bool {
+        match item {
+            RouteUpdate::Open { dest, term } => self.open(from, *dest, *term),
+            RouteUpdate::Put {
+                dest,
+                filter,
+                connected,
+            } => self.put(from, *dest, filter, None, *connected),
+            RouteUpdate::Remove { dest, filter } => self.remove(from, *dest, filter, None),
+            RouteUpdate::DeviceFilter {
+                dest,
+                filter,
+                client_level,
+                is_present,
+            } => {
+                if *is_present {
+                    self.put(from, *dest, filter, Some(*client_level), false);
+                } else {
+                    self.remove(from, *dest, filter, Some(*client_level));
+                }
+            },
+            RouteUpdate::Close { dest, term } => {
+                let source = self.sources.get_mut(dest);
+                if let Some(source) = source.filter(|source| source.is_of(from, *term)) {
+                    source.is_complete = true;
+                    // Entries that the snapshot did not repeat become stale.
+                    self.stale += source.entries - source.fresh;
+                    source.entries = source.fresh;
+                    source.oldest = source.generation;
+                    return true;
+                }
+            },
+        }
+        false
+    }
+
+    fn open(&mut self, from: NodeId, dest: Dest, term: Term) {
+        if matches!(dest, Dest::Node(node) if node != from) {
+            return;
+        }
+        let generation = self.next_generation();
+        match self.sources.get_mut(&dest) {
+            Some(source) if source.term > term => {}, // Outdated term.
+            Some(source) => {
+                // The filters of a local shard are in the router, not in this table, so wait for
+                // the full snapshot.
+                let was_here = source.from == self.me;
+                source.is_complete &= !was_here;
+                source.from = from;
+                source.term = term;
+                source.generation = generation;
+                source.is_coarse = false;
+                source.fresh = 0;
+                if was_here {
+                    self.losses += 1;
+                    self.update_blind();
+                }
+            },
+            None => {
+                self.sources
+                    .insert(dest, Source::new(from, term, generation));
+            },
+        }
+    }
+
+    pub(super) fn put(
+        &mut self,
+        from: NodeId,
+        dest: Dest,
+        filter: &str,
+        client_level: Option<u8>,
+        connected: bool,
+    ) {
+        let is_full = self.len() >= self.entries_max;
+        let Some(source) = self.sources.get_mut(&dest) else {
+            return;
+        };
+        // A later release may allow filters that this one cannot parse, and thus cannot match.
+        let filter = Filter::parse(filter, &Limits::default()).ok();
+        let filter = filter.filter(|filter| !is_full || filter.group().is_some());
+        let Some(filter) = filter else {
+            if source.from == from && !source.is_coarse {
+                source.is_coarse = true;
+                tracing::warn!(
+                    ?dest,
+                    "too many topic filters: forwarding all messages to this destination"
+                );
+                self.update_blind();
+            }
+            return;
+        };
+        if source.from != from {
+            return;
+        }
+        let generation = source.generation;
+        let before = if let Some(level) = client_level {
+            self.devices
+                .insert(&filter, (dest, level), DirectEntry(generation))
+                .map(|old| old.0)
+        } else if filter.group().is_some() {
+            let member = Member {
+                generation,
+                connected,
+                filter: filter.clone(),
+            };
+            self.shared
+                .insert(&filter, dest, member)
+                .map(|old| old.generation)
+        } else {
+            self.direct
+                .insert(&filter, dest, DirectEntry(generation))
+                .map(|old| old.0)
+        };
+        source.uncount(before, &mut self.stale);
+        source.entries += 1;
+        source.fresh += 1;
+    }
+
+    fn remove(&mut self, from: NodeId, dest: Dest, filter: &str, client_level: Option<u8>) {
+        let Some(source) = self.sources.get_mut(&dest).filter(|s| s.from == from) else {
+            return;
+        };
+        let Ok(filter) = Filter::parse(filter, &Limits::default()) else {
+            return;
+        };
+        let removed = if let Some(level) = client_level {
+            self.devices
+                .remove(&filter, &(dest, level))
+                .map(|old| old.0)
+        } else if filter.group().is_some() {
+            self.shared.remove(&filter, &dest).map(|old| old.generation)
+        } else {
+            self.direct.remove(&filter, &dest).map(|old| old.0)
+        };
+        source.uncount(removed, &mut self.stale);
+    }
+}
+
+impl Source {
+    /// Updates the counts for an entry that was removed or replaced.
+    fn uncount(&mut self, entry: Option<Generation>, stale: &mut usize) {
+        match entry {
+            Some(generation) if generation < self.oldest => *stale -= 1,
+            Some(generation) => {
+                self.entries -= 1;
+                self.fresh -= usize::from(generation == self.generation);
+            },
+            None => {},
+        }
+    }
+}
