@@ -5,10 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tokio::{
-    task::JoinSet,
-    time::{Instant, MissedTickBehavior},
-};
+use tokio::{task::JoinSet, time::Instant};
 use umbel_core::ids::ShardId;
 use umbel_storage::{
     log::{GroupId, LogError},
@@ -52,16 +49,15 @@ pub(crate) struct MaintenanceTask {
 impl MaintenanceTask {
     /// Runs the maintenance loop until it is aborted.
     pub(crate) async fn run(mut self) {
-        let mut ticks = tokio::time::interval(self.parts.config.snapshots.every);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
+            let next_round = umbel_storage::polling::sleep(self.parts.config.snapshots.every);
             self.update_metrics();
             self.resume().await;
             self.rebuild_damaged().await;
             self.replace_damaged().await;
             self.leave_full_disk();
             self.take_snapshots().await;
+            next_round.await;
         }
     }
 

@@ -1,24 +1,38 @@
 //! Runtime thread count and wake-up batching.
 //!
-//! An idle thread wakes for every packet. When dozens of nodes share a few CPUs, as in a load test,
-//! waking costs more than the work. `UMBEL_COLLECT_MS` makes an idle thread sleep for some
-//! milliseconds first, which trades latency for larger batches.
+//! An idle thread wakes for every packet, and at low rates waking costs more than the work. The
+//! batching delay makes an idle thread sleep first, which trades latency for larger batches.
 
-use std::{env, num::NonZeroUsize, thread, time::Duration};
+use std::{
+    env,
+    num::NonZeroUsize,
+    sync::atomic::{AtomicU64, Ordering},
+    thread,
+    time::Duration,
+};
 
 use tokio::runtime::Builder;
 
 /// Tokio's variable for the number of worker threads.
 const WORKERS: &str = "TOKIO_WORKER_THREADS";
-/// Variable for the batching delay, in milliseconds.
+/// Older spelling of `node.batching_delay`, in milliseconds. The longer of both applies.
 const COLLECT: &str = "UMBEL_COLLECT_MS";
 /// An RPC takes several wake-ups and times out after two seconds.
-const COLLECT_MAX: u64 = 200;
+pub(crate) const COLLECT_MAX: u64 = 200;
 /// Gossip and Raft need responses within 150 ms.
 const PROMPT_COLLECT_MAX: u64 = 50;
 /// Tokio gives blocking calls to its idle threads in turn. With its default of ten seconds, periodic
 /// work would keep dozens of threads alive after a burst, each with its own allocator cache.
 const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_millis(500);
+
+/// The main runtime starts before the configuration is read.
+static BATCHING_DELAY_MS: AtomicU64 = AtomicU64::new(0);
+
+/// Sets the batching delay of all runtimes.
+pub(crate) fn set_batching_delay(delay: Duration) {
+    let millis = u64::try_from(delay.as_millis()).unwrap_or(COLLECT_MAX);
+    BATCHING_DELAY_MS.store(millis, Ordering::Relaxed);
+}
 
 #[expect(
     clippy::disallowed_methods,
@@ -30,6 +44,7 @@ fn rest(pause: Duration) {
 
 /// A runtime with as many threads as there are processors.
 pub fn builder() -> Builder {
+    umbel_storage::polling::coalesce();
     batching_builder(COLLECT_MAX)
 }
 
@@ -42,10 +57,15 @@ fn batching_builder(max_ms: u64) -> Builder {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(count()).enable_all();
     builder.thread_keep_alive(BLOCKING_THREAD_IDLE_MAX);
-    if let Some(pause) = number(COLLECT).filter(|pause| *pause > 0) {
-        let pause = Duration::from_millis(pause.min(max_ms));
-        builder.on_thread_park(move || rest(pause));
-    }
+    let min_ms = number(COLLECT).unwrap_or_default().min(max_ms);
+    builder.on_thread_park(move || {
+        let millis = BATCHING_DELAY_MS
+            .load(Ordering::Relaxed)
+            .clamp(min_ms, max_ms);
+        if millis > 0 {
+            rest(Duration::from_millis(millis));
+        }
+    });
     builder
 }
 

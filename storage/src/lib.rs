@@ -13,6 +13,7 @@ pub mod metrics;
 pub mod nodes;
 mod panic_guard;
 mod permissions;
+pub mod polling;
 pub mod record;
 pub mod simulation;
 pub mod snapshot;

@@ -62,6 +62,10 @@ fn invalid_settings_are_reported_with_file_line_and_key() {
         &["umbel.toml:3", "datadir", "did you mean `data_dir`?"],
     );
     assert_config_rejected("[node]\nid = \"one\"\n", &["umbel.toml:2", "invalid type"]);
+    assert_config_rejected(
+        "[node]\nbatching_delay = \"2s\"\n",
+        &["node.batching_delay", "at most 200ms"],
+    );
     assert_config_rejected("[node\n", &["umbel.toml:1"]);
     assert_config_rejected(
         "[mqtt]\nreceive_maximum = 0\n",

@@ -22,6 +22,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 use umbel_core::{backoff::Backoff, supervision::critical};
+use umbel_storage::polling;
 
 use self::status::Status;
 use crate::ports::BoxFuture;
@@ -62,7 +63,7 @@ impl Task {
         }
     }
 
-    /// Sets the pause between the end of one run and the start of the next.
+    /// Sets the longest pause between the end of one run and the start of the next. See [`polling`].
     pub fn every(mut self, period: Duration) -> Self {
         self.period = Some(period);
         self
@@ -134,12 +135,12 @@ impl Task {
         let pause = match next {
             Next::Stop => return false,
             Next::After(Duration::ZERO) => return true,
-            Next::After(pause) => Some(pause),
-            Next::Scheduled => self.period,
+            Next::After(pause) if Some(pause) != self.period => Some(sleep(pause)),
+            Next::After(_) | Next::Scheduled => self.period.map(polling::sleep),
         };
         let timer = async {
             match pause {
-                Some(pause) => sleep(pause).await,
+                Some(pause) => pause.await,
                 None => pending().await,
             }
         };

@@ -31,7 +31,7 @@ use super::{
 use crate::metrics::{MOVING, NODES, ORDERS};
 
 /// Interval between rounds. It delays joins and drains, but not failovers.
-const RECONCILE_INTERVAL: Duration = Duration::from_millis(400);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval while each round leads to new steps.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Each round asks every node, so a large cluster with nothing to do waits this long per node.
@@ -114,7 +114,8 @@ pub(super) async fn drive(inner: Arc<Inner>) {
         let steps = next_steps(&map, &targets, &observed, &limits);
         let up = observed.nodes.values().filter(|seen| seen.up).count();
         record(moving(&map, &observed), up, observed.nodes.len() - up);
-        ticks.reset_after(next_interval(&previous, &steps, up));
+        let pause = next_interval(&previous, &steps, up);
+        ticks.reset_at(umbel_storage::polling::deadline(pause));
         previous.clone_from(&steps);
         for step in steps {
             execute_step(&inner, &map, term, &mut orders, step).await;

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 use umbel_core::{cluster::ClusterMap, ids::ShardId};
+use umbel_storage::polling;
 
 use super::{groups::Groups, rows};
 
@@ -59,10 +60,10 @@ impl MapCache {
 /// Waits for an applied entry or the poll interval.
 pub(super) async fn changed(groups: &dyn Groups) {
     let Some(mut applied) = groups.applied(ShardId::META) else {
-        return tokio::time::sleep(POLL_INTERVAL).await;
+        return polling::sleep(POLL_INTERVAL).await;
     };
     applied.mark_unchanged();
-    let closed = tokio::time::timeout(POLL_INTERVAL, applied.changed()).await;
+    let closed = tokio::time::timeout_at(polling::deadline(POLL_INTERVAL), applied.changed()).await;
     if matches!(closed, Ok(Err(_))) {
         // The group stopped. Sleep, because its closed watch is always ready.
         tokio::time::sleep(POLL_INTERVAL).await;

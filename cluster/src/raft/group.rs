@@ -373,7 +373,10 @@ impl Group {
 /// split votes. It also lacks pre-vote, and its per-group heartbeats cannot be coalesced.
 fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Config {
     let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let longest = config.election_min.saturating_sub(Duration::from_millis(1));
+    // A standalone node has no followers and elects itself at the start, so its ticks only wake threads.
+    let slowdown = if with_peers { 1 } else { 60 };
+    let election_min = config.election_min * slowdown;
+    let longest = election_min.saturating_sub(Duration::from_millis(1));
     openraft::Config {
         cluster_name: format!("shard-{shard}"),
         // In a cluster, this is the append timeout. A response may wait for two disks and two busy
@@ -383,11 +386,10 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
             let timeout = config.timeout_scale.apply(config.heartbeat * 3);
             timeout.min(longest)
         } else {
-            // A standalone node has no followers, and each tick wakes a thread.
             longest
         }),
-        election_timeout_min: millis(config.election_min),
-        election_timeout_max: millis(config.election_max),
+        election_timeout_min: millis(election_min),
+        election_timeout_max: millis(config.election_max * slowdown),
         // The maintenance task takes snapshots outside openraft, where a failure is not fatal.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: if with_peers {

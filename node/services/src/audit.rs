@@ -11,10 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{
-    sync::watch,
-    time::{MissedTickBehavior, interval, timeout},
-};
+use tokio::{sync::watch, time::timeout};
 use umbel_core::{
     audit::{AuditId, DenialAggregator, Entry},
     ids::ShardId,
@@ -148,11 +145,9 @@ impl AuditWriter {
     }
 
     async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
-        let mut ticks = interval(RETRY_INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let is_over = tokio::select! {
-                _ = ticks.tick() => false,
+                () = umbel_storage::polling::sleep(RETRY_INTERVAL) => false,
                 _stopped = stop.wait_for(|stop| *stop) => true,
             };
             let now = (!is_over).then(|| self.services.clock.wall());

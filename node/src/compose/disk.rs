@@ -26,10 +26,10 @@ use crate::{
     membership,
 };
 
-/// Rows per scrub step, and the interval between steps. About 1,000 rows per second is a negligible
-/// load.
+/// Rows per scrub step, and steps per interval. About 1,000 rows per second is a negligible load.
 const SCRUB_ROWS: usize = 256;
-const SCRUB_INTERVAL: Duration = Duration::from_millis(250);
+const SCRUB_STEPS: usize = 4;
+const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after a pass over all shards. Otherwise a node with few rows, such as a gateway, would
 /// reread them constantly.
 const SCRUB_PASS_DELAY: Duration = Duration::from_secs(15);
@@ -322,7 +322,8 @@ pub(super) fn exit_fatally(reason: &str) {
 
 /// Continuously reads all rows, to detect corruption before a request runs into it.
 async fn scrub(state: Arc<StateStore>) -> TaskResult {
-    let is_pass_complete = tokio::task::spawn_blocking(move || state.scrub(SCRUB_ROWS)).await?;
+    let steps = move || (0..SCRUB_STEPS).any(|_| state.scrub(SCRUB_ROWS));
+    let is_pass_complete = tokio::task::spawn_blocking(steps).await?;
     Ok(if is_pass_complete {
         Next::After(SCRUB_PASS_DELAY)
     } else {

@@ -175,6 +175,11 @@ fn http(raw: &raw::Http) -> Result<Option<Http>, ConfigError> {
 }
 
 fn node(raw: &raw::Node) -> Result<Node, ConfigError> {
+    let max_ms = crate::threads::COLLECT_MAX;
+    if raw.batching_delay.0.as_millis() > u128::from(max_ms) {
+        let detail = format!("must be at most {max_ms}ms, or requests between nodes time out");
+        return Err(invalid_value("node.batching_delay", detail));
+    }
     Ok(Node {
         id: raw.id.map(|id| positive("node.id", id)).transpose()?,
         data_dir: raw.data_dir.clone(),
@@ -182,6 +187,7 @@ fn node(raw: &raw::Node) -> Result<Node, ConfigError> {
         aws_credentials_file: raw.aws_credentials_file.clone(),
         drain: raw.drain.0,
         drain_rate: positive("node.drain_rate", raw.drain_rate)?,
+        batching_delay: raw.batching_delay.0,
     })
 }
 

@@ -93,6 +93,7 @@ pub struct Node {
     pub aws_credentials_file: Option<PathBuf>,
     pub drain: Duration,
     pub drain_rate: u32,
+    pub batching_delay: Duration,
 }
 
 /// See `[shadow]`.

@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::{
     task::{Id, JoinError, JoinSet},
-    time::{Instant, sleep},
+    time::Instant,
 };
 use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::{AlertStore, Refused};
@@ -145,7 +145,7 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
     loop {
         let pause = evaluator.run_once().await;
         tokio::select! {
-            () = sleep(pause) => {},
+            () = umbel_storage::polling::sleep(pause) => {},
             Ok(()) = heard.changed(), if evaluator.is_on_duty => {},
             Some(done) = evaluator.evaluations.join_next_with_id() => evaluator.take_evaluation(done),
             Some(done) = evaluator.attempts.join_next_with_id() => evaluator.take_attempt(done),
