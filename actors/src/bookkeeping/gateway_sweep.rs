@@ -133,8 +133,12 @@ pub(crate) struct GatewaySweeps {
 }
 
 impl GatewaySweeps {
+    /// Cancels all sweeps, including the checks that still wait in a mailbox. No confirmation could
+    /// reach those checks, so they would mark connected clients as lost.
     pub(crate) fn clear(&self) {
-        self.open.lock().clear();
+        for sweep in self.open.lock().drain(..) {
+            sweep.state.lock().is_confirmed = true;
+        }
         self.gateways.lock().clear();
         self.is_any.store(false, Ordering::Release);
     }
@@ -246,9 +250,8 @@ impl GatewaySweeps {
         found.map(Arc::clone)
     }
 
-    #[cfg(test)]
     pub(crate) fn is_any_open(&self) -> bool {
-        !self.open.lock().is_empty()
+        self.is_any.load(Ordering::Acquire)
     }
 
     fn is_open(&self, life: Incarnation) -> bool {
