@@ -164,6 +164,10 @@ impl CongestionWindow {
         })
     }
 
+    pub(crate) fn in_flight(&self) -> u16 {
+        self.0.lock().in_flight
+    }
+
     pub fn has_waiters(&self) -> bool {
         !self.0.lock().queue.is_empty()
     }

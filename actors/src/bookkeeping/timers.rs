@@ -2,7 +2,10 @@
 //!
 //! A flapping device reschedules its entries instead of adding new ones.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
 
 use umbel_core::{
     device::{GatewayStatus, Input, Timer},
@@ -77,6 +80,8 @@ struct Pending {
 pub(crate) struct Alarms {
     wheel: TimerWheel<Key>,
     pending: HashMap<Key, Pending>,
+    /// Due alarms that no call has taken yet.
+    due: VecDeque<(ClientId, Alarm)>,
 }
 
 impl Alarms {
@@ -84,6 +89,7 @@ impl Alarms {
         Self {
             wheel: TimerWheel::new(now),
             pending: HashMap::new(),
+            due: VecDeque::new(),
         }
     }
 
@@ -110,9 +116,18 @@ impl Alarms {
         }
     }
 
-    /// Removes and returns the due alarms.
-    pub(crate) fn take_due(&mut self, now: Tick) -> Vec<(ClientId, Alarm)> {
-        let mut due = Vec::new();
+    /// Removes and returns up to `limit` due alarms, oldest first.
+    pub(crate) fn take_due(&mut self, now: Tick, limit: usize) -> Vec<(ClientId, Alarm)> {
+        if self.due.len() < limit {
+            self.advance(now);
+        }
+        if self.due.len() <= limit {
+            return std::mem::take(&mut self.due).into();
+        }
+        self.due.drain(..limit).collect()
+    }
+
+    fn advance(&mut self, now: Tick) {
         let pending = &mut self.pending;
         let mut keys = Vec::new();
         self.wheel.advance(
@@ -127,10 +142,9 @@ impl Alarms {
         );
         for key in keys {
             if let Some(pending) = self.pending.remove(&key) {
-                due.push((key.0, pending.alarm));
+                self.due.push_back((key.0, pending.alarm));
             }
         }
-        due
     }
 }
 
@@ -157,11 +171,11 @@ mod tests {
         let mut alarms = Alarms::new(at(0));
         for second in 0..1000 {
             alarms.set(device.clone(), at(second + 3600), expiry(second));
-            assert!(alarms.take_due(at(second)).is_empty());
+            assert!(alarms.take_due(at(second), 10).is_empty());
         }
         assert_eq!((alarms.pending.len(), alarms.wheel.len()), (1, 1));
-        assert!(alarms.take_due(at(999 + 3599)).is_empty());
-        assert_eq!(alarms.take_due(at(999 + 3601)), [(device, expiry(999))]);
+        assert!(alarms.take_due(at(999 + 3599), 10).is_empty());
+        assert_eq!(alarms.take_due(at(999 + 3601), 10), [(device, expiry(999))]);
         assert_eq!(alarms.pending.len(), 0);
     }
 
@@ -185,8 +199,8 @@ mod tests {
         let mut alarms = Alarms::new(at(0));
         alarms.set(device.clone(), at(3600), expiry(1));
         alarms.set(device.clone(), at(5), expiry(2));
-        assert_eq!(alarms.take_due(at(6)), [(device, expiry(2))]);
-        assert!(alarms.take_due(at(4000)).is_empty());
+        assert_eq!(alarms.take_due(at(6), 10), [(device, expiry(2))]);
+        assert!(alarms.take_due(at(4000), 10).is_empty());
     }
 
     #[test]
@@ -195,8 +209,8 @@ mod tests {
         let mut alarms = Alarms::new(at(0));
         alarms.set(device.clone(), at(5), expiry(2));
         alarms.set_again(device.clone(), at(1), expiry(1));
-        assert_eq!(alarms.take_due(at(10)), [(device.clone(), expiry(2))]);
+        assert_eq!(alarms.take_due(at(10), 10), [(device.clone(), expiry(2))]);
         alarms.set_again(device.clone(), at(11), expiry(1));
-        assert_eq!(alarms.take_due(at(12)), [(device, expiry(1))]);
+        assert_eq!(alarms.take_due(at(12), 10), [(device, expiry(1))]);
     }
 }

@@ -1,14 +1,29 @@
-//! Activity tracking for connected clients: one atomic store each at the gateway and the owner,
-//! without waking an actor.
+//! Activity tracking for connected clients: one atomic store, without waking an actor. A gateway
+//! reports the activity to remote owners periodically.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
-use umbel_core::{device, ids::SessionEpoch, time::Tick};
+use tokio::task::yield_now;
+use tracing::debug;
+use umbel_core::{
+    device,
+    ids::{ClientId, NodeId, SessionEpoch},
+    time::Tick,
+};
 
-use crate::shard::slot::Slot;
+use super::{resync_client::CHUNK_SIZE, rpc::RecordActivity};
+use crate::{
+    router::Inner,
+    rpc::route::Route,
+    shard::slot::Slot,
+    tasks::{Next, Task, TaskHandle},
+};
 
 #[derive(Clone)]
 pub struct OpenedSession {
@@ -48,10 +63,11 @@ impl ActivityHandle {
 
     /// Records activity with an atomic store, without waking the actor.
     pub fn touch(&self, now: Tick) {
-        if let Some(slot) = &self.slot {
-            slot.touch(now);
+        // A slot is cleared when its shard moves to another node.
+        match self.slot.as_ref().filter(|slot| slot.is_stored()) {
+            Some(slot) => slot.touch(now),
+            None => self.beat.touch(now),
         }
-        self.beat.touch(now);
     }
 }
 
@@ -76,5 +92,55 @@ impl LastActivity {
             self.told.store(heard, Ordering::Relaxed);
             Tick::from_millis(heard)
         })
+    }
+}
+
+pub(super) fn spawn_reports(inner: Arc<Inner>) -> TaskHandle {
+    let task = Task::new("activity_reports").every(inner.timing.touches_every);
+    task.spawn(inner, |inner| {
+        Box::pin(async {
+            report(inner).await;
+            Ok(Next::Scheduled)
+        })
+    })
+}
+
+/// Reports client activity to each owner in batches. The next report makes up for a lost one.
+async fn report(inner: &Inner) {
+    let mut unsent: BTreeMap<NodeId, Vec<(ClientId, u32)>> = BTreeMap::new();
+    for shard in inner.fleet.shards.iter() {
+        let connections = inner.gateway.connection_count(shard.id);
+        if connections == 0 {
+            continue;
+        }
+
+        let now = inner.fleet.common.clock.tick();
+        let take_activity = || inner.gateway.take_activity(shard.id, now);
+        match inner.find_route(shard) {
+            // Covers clients that connected while another node was the owner.
+            Route::Local if shard.term().is_ok() => inner.fleet.touched(take_activity()),
+            Route::Remote(owner) => unsent
+                .entry(owner.node)
+                .or_default()
+                .extend(take_activity()),
+            Route::Local | Route::Unavailable => {},
+        }
+        if connections > CHUNK_SIZE {
+            send(inner, std::mem::take(&mut unsent));
+            yield_now().await;
+        }
+    }
+    send(inner, unsent);
+}
+
+fn send(inner: &Inner, activity: BTreeMap<NodeId, Vec<(ClientId, u32)>>) {
+    for (node, clients) in activity {
+        for chunk in clients.chunks(CHUNK_SIZE) {
+            let clients = chunk.to_vec();
+            if let Err(error) = inner.notify(node, RecordActivity { clients }) {
+                debug!(%error, "cannot report client activity");
+                break;
+            }
+        }
     }
 }

@@ -78,6 +78,11 @@ impl ShardLimiter {
         congested.count() * 2 > self.shards.len()
     }
 
+    pub(crate) fn in_flight(&self, shard: ShardId) -> u16 {
+        let window = self.shards.get(usize::from(shard.0));
+        window.map_or(0, CongestionWindow::in_flight)
+    }
+
     pub(crate) fn try_acquire(&self, shard: ShardId) -> Option<WindowPermit> {
         self.shards.get(usize::from(shard.0))?.try_acquire()
     }

@@ -22,7 +22,7 @@ use crate::metrics::Totals;
 /// Abandoned connects tracked per shard. Above this, the whole shard is reconciled instead.
 const ABANDONED_MAX: usize = 4_096;
 
-/// A client's state other than its open connection.
+/// A client's pending and abandoned connects.
 #[derive(Default)]
 struct TransientState {
     opening: u32,
@@ -31,7 +31,6 @@ struct TransientState {
     disclaimed: SessionEpoch,
     /// An abandoned connect with an unknown outcome.
     doubt: Option<AbandonedConnect>,
-    ended: Option<Box<Disconnect>>,
 }
 
 /// A connect that the owner may have recorded although the gateway has no such connection.
@@ -43,7 +42,7 @@ struct AbandonedConnect {
 
 impl TransientState {
     const fn is_empty(&self) -> bool {
-        self.opening == 0 && self.doubt.is_none() && self.ended.is_none()
+        self.opening == 0 && self.doubt.is_none()
     }
 }
 
@@ -53,6 +52,8 @@ struct Clients {
     open: HashMap<ClientId, (SessionEpoch, Arc<LastActivity>)>,
     /// Clients with transient state. There are few at any time.
     others: HashMap<ClientId, TransientState>,
+    /// Unrecorded disconnects. After a mass disconnect, this holds all clients.
+    ended: HashMap<ClientId, Disconnect>,
 }
 
 impl Clients {
@@ -69,6 +70,14 @@ impl Clients {
         if entry.is_empty() {
             self.others.remove(client);
             shrink(&mut self.others);
+        }
+    }
+
+    /// Removes the client's unrecorded disconnect, unless it is newer than `epoch`.
+    fn clear_disconnect(&mut self, client: &ClientId, epoch: SessionEpoch) {
+        if self.ended.get(client).is_some_and(|end| end.epoch <= epoch) {
+            self.ended.remove(client);
+            shrink(&mut self.ended);
             shrink(&mut self.open);
         }
     }
@@ -140,23 +149,18 @@ impl Gateway {
         end: Disconnect,
     ) -> bool {
         let mut clients = self.clients(shard).lock();
-        let known = clients.others.get(client);
-        let ended = known.and_then(|entry| Some(entry.ended.as_ref()?.epoch));
+        let ended = clients.ended.get(client).map(|end| end.epoch);
         if clients.epoch(client).max(ended) > Some(end.epoch) {
             return false;
         }
         clients.open.remove(client);
-        clients.entry(client).ended = Some(Box::new(end));
+        clients.ended.insert(client.clone(), end);
         true
     }
 
     /// Clears a pending disconnect once the owner has recorded it or knows a newer connection.
     pub(crate) fn clear_disconnect(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
-        self.clients(shard).lock().change(client, |entry| {
-            if entry.ended.as_ref().is_some_and(|end| end.epoch <= epoch) {
-                entry.ended = None;
-            }
-        });
+        self.clients(shard).lock().clear_disconnect(client, epoch);
     }
 
     /// Removes a connection without queuing a disconnect.
@@ -185,13 +189,12 @@ impl Gateway {
         if clients.epoch(client) == Some(epoch) {
             return HoldStatus::Held;
         }
-        let Some(entry) = clients.others.get_mut(client) else {
-            return HoldStatus::Not;
-        };
-        if let Some(end) = entry.ended.as_ref().filter(|end| end.epoch == epoch) {
-            return HoldStatus::Ended(**end);
+        if let Some(end) = clients.ended.get(client).filter(|end| end.epoch == epoch) {
+            return HoldStatus::Ended(*end);
         }
-        if entry.opening > 0 {
+        if let Some(entry) = clients.others.get_mut(client)
+            && entry.opening > 0
+        {
             entry.disclaimed = entry.disclaimed.max(epoch);
         }
         HoldStatus::Not
@@ -236,7 +239,9 @@ impl Gateway {
     /// Whether the client has an open connection or transient state, such as a pending connect.
     pub(crate) fn tracks_client(&self, shard: ShardId, client: &ClientId) -> bool {
         let clients = self.clients(shard).lock();
-        clients.open.contains_key(client) || clients.others.contains_key(client)
+        clients.open.contains_key(client)
+            || clients.others.contains_key(client)
+            || clients.ended.contains_key(client)
     }
 
     /// Summarizes [`Self::connections`]: the digest of the open connections, and the clients that
@@ -245,7 +250,9 @@ impl Gateway {
         let clients = self.clients(shard).lock();
         let open = clients.open.iter();
         let open = open.map(|(client, (epoch, _))| Digest::for_connection(client, *epoch));
-        let others = clients.others.keys();
+        let ended = clients.ended.keys();
+        let ended = ended.filter(|client| !clients.others.contains_key(*client));
+        let others = clients.others.keys().chain(ended);
         let others = others.filter(|client| !clients.open.contains_key(*client));
         (open.sum(), others.cloned().collect())
     }
@@ -263,10 +270,8 @@ impl Gateway {
             if entry.opening > 0 {
                 held.opening.push(client.clone());
             }
-            if let Some(end) = &entry.ended {
-                held.ended.push((client.clone(), **end));
-            }
         }
+        held.ended.extend(clients.ended.clone());
         held
     }
 
@@ -277,11 +282,12 @@ impl Gateway {
         max: usize,
     ) -> Vec<(ClientId, Disconnect)> {
         let clients = self.clients(shard).lock();
-        let ends = clients.others.iter().filter_map(|(client, entry)| {
-            let end = entry.ended.as_ref()?;
-            Some((client.clone(), **end))
-        });
-        ends.take(max).collect()
+        let ends = clients.ended.iter().take(max);
+        ends.map(|(client, end)| (client.clone(), *end)).collect()
+    }
+
+    pub(crate) fn connection_count(&self, shard: ShardId) -> usize {
+        self.clients(shard).lock().open.len()
     }
 
     /// Returns the clients that were active since the last call, each with the milliseconds since
@@ -301,8 +307,8 @@ impl Gateway {
         for clients in &self.0 {
             let clients = clients.lock();
             totals.open += clients.open.len();
+            totals.ends += clients.ended.len();
             for entry in clients.others.values() {
-                totals.ends += usize::from(entry.ended.is_some());
                 totals.doubts += usize::from(entry.doubt.is_some());
             }
         }
@@ -313,9 +319,7 @@ impl Gateway {
 impl ConnectGuard<'_> {
     /// Returns the client's previous disconnect, which the owner may not have recorded.
     pub(crate) fn previous_disconnect(&self) -> Option<Disconnect> {
-        let clients = self.clients.lock();
-        let ended = clients.others.get(self.client)?.ended.as_ref()?;
-        Some(**ended)
+        self.clients.lock().ended.get(self.client).copied()
     }
 
     /// Registers the open session. It supersedes the client's previous connection and any abandoned
@@ -335,9 +339,7 @@ impl ConnectGuard<'_> {
         beat.touch(now);
         beat.take();
         entry.doubt = None;
-        if entry.ended.as_ref().is_some_and(|end| end.epoch < epoch) {
-            entry.ended = None;
-        }
+        clients.clear_disconnect(self.client, SessionEpoch(epoch.0.saturating_sub(1)));
         if clients.epoch(self.client) < Some(epoch) {
             let open = (epoch, Arc::clone(&beat));
             clients.open.insert(self.client.clone(), open);

@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod concurrency;
+pub(crate) mod connect_batches;
 pub(crate) mod connections;
 pub(crate) mod digest;
 mod held_connections;

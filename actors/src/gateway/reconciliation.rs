@@ -1,5 +1,5 @@
 //! The gateway's reconciliation loop. It reconciles connections when a shard's owner changes,
-//! retries disconnects until they are recorded, and reports client activity.
+//! and retries disconnects until they are recorded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,7 +10,7 @@ use std::{
 use tokio::{
     sync::watch,
     task::{JoinHandle, JoinSet},
-    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tracing::{debug, error};
 use umbel_core::{
@@ -19,23 +19,28 @@ use umbel_core::{
     ids::{ClientId, NodeId, ShardId, Term},
     supervision::critical,
 };
-use umbel_storage::nodes::{Boot, Owner, Reachability};
+use umbel_storage::{
+    nodes::{Boot, Owner, Reachability},
+    polling,
+};
 
 use super::{
-    held_connections,
-    resync_client::{self, CHUNK_SIZE, clear_recorded},
-    rpc::{RecordActivity, RecordDisconnects},
+    activity, held_connections,
+    resync_client::{self, clear_recorded},
+    rpc::RecordDisconnects,
 };
 use crate::{
     controllers::frames, router::Inner, rpc::route::Route, streams::checkpoint,
     streams::forwarding, tasks::TaskHandle,
 };
 
-/// Poll interval of the loop when idle.
+/// Poll interval of the loop while a shard or a link is unsettled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Concurrent reconciliation and reporting tasks. They are small, and more would only wait for each
 /// other.
 const TASKS_MAX: usize = 8;
+/// Disconnects per request. A busy owner must commit them and their wills within the timeout.
+const DISCONNECT_BATCH_SIZE: usize = 256;
 /// Abandoned connects per review request. Each may cause a query back to this gateway.
 const REVIEW_BATCH_SIZE: usize = 256;
 /// Time after which a peer that has connected has seen that this node is alive.
@@ -60,6 +65,7 @@ pub struct GatewayTasks {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
     _checkpoints: TaskHandle,
+    _activity: TaskHandle,
 }
 
 impl GatewayTasks {
@@ -79,6 +85,7 @@ impl GatewayTasks {
         ));
         Self {
             _checkpoints: checkpoint::spawn(Arc::clone(&inner)),
+            _activity: activity::spawn_reports(Arc::clone(&inner)),
             inner,
             stop,
             task,
@@ -162,7 +169,8 @@ struct Reconciler {
     failed: BTreeMap<ShardId, RetryState>,
     links: BTreeMap<NodeId, PeerLinkState>,
     next_tell: Instant,
-    next_touch: Instant,
+    /// The shard whose disconnects are sent first, so that no shard waits for all others.
+    first_shard: usize,
     next_any: Instant,
     any: usize,
 }
@@ -171,8 +179,6 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     let now = Instant::now();
     let mut changes = inner.nodes.changes();
     let mut moves = inner.fleet.common.moves.subscribe();
-    let mut ticks = interval(POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut round = Reconciler {
         errands: JoinSet::new(),
         comparing: BTreeSet::new(),
@@ -183,15 +189,15 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         failed: BTreeMap::new(),
         links: BTreeMap::new(),
         next_tell: now,
-        next_touch: now,
+        first_shard: 0,
         next_any: now,
         any: 0,
         inner: Arc::clone(&inner),
     };
     while !*stopped.borrow() {
-        round.tick();
+        let next_poll = round.tick();
         tokio::select! {
-            _ = ticks.tick() => {},
+            () = sleep_until(next_poll) => {},
             Ok(()) = changes.changed() => {},
             Ok(()) = moves.changed() => {},
             () = inner.prompt.notified() => {},
@@ -202,34 +208,37 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
 }
 
 impl Reconciler {
-    fn tick(&mut self) {
+    /// Returns the time of the next poll.
+    fn tick(&mut self) -> Instant {
         let inner = Arc::clone(&self.inner);
         self.track_links();
         let now = Instant::now();
         self.doubted.append(&mut inner.dirty.lock());
         self.schedule_anti_entropy(now);
+        let mut is_settled =
+            self.failed.is_empty() && self.links.values().all(|link| link.settles_at.is_none());
         for shard in inner.fleet.shards.iter() {
-            match self.target_for(shard) {
-                Some(with) => {
-                    inner.orphans.mark_owned(shard.id);
-                    self.start_reconciliation(shard.id, with, now);
-                },
-                None => {
-                    inner.orphans.mark_ownerless(shard.id, now);
-                },
+            if let Some(with) = self.target_for(shard) {
+                inner.orphans.mark_owned(shard.id);
+                self.start_reconciliation(shard.id, with, now);
+            } else {
+                inner.orphans.mark_ownerless(shard.id, now);
+                is_settled = false;
             }
         }
         // A burst of disconnects is sent in consecutive chunks.
         let is_free = self.errands.len() < TASKS_MAX;
         if now >= self.next_tell || (is_free && inner.has_left.swap(false, Ordering::AcqRel)) {
-            self.next_tell = now + inner.timing.retry_every;
+            self.next_tell = polling::deadline(inner.timing.retry_every);
             self.report_disconnects();
             self.review_abandoned();
             inner.meters.set_totals(inner.gateway.totals());
         }
-        if now >= self.next_touch {
-            self.next_touch = now + inner.timing.touches_every;
-            self.report_activity();
+
+        if is_settled {
+            self.next_tell
+        } else {
+            self.next_tell.min(polling::deadline(POLL_INTERVAL))
         }
     }
 
@@ -336,14 +345,18 @@ impl Reconciler {
     }
 
     fn report_disconnects(&mut self) {
-        for index in 0..self.inner.fleet.shards.len() {
+        for index in (self.first_shard..self.inner.fleet.shards.len()).chain(0..self.first_shard) {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
             if self.errands.len() >= TASKS_MAX || self.telling.contains(&shard) {
                 continue;
             }
-            let ends = self.inner.gateway.pending_disconnects(shard, CHUNK_SIZE);
+            let ends = self
+                .inner
+                .gateway
+                .pending_disconnects(shard, DISCONNECT_BATCH_SIZE);
             if !ends.is_empty() {
                 self.telling.insert(shard);
+                self.first_shard = index + 1;
                 let inner = Arc::clone(&self.inner);
                 self.errands.spawn(async move {
                     let is_recorded = send_disconnects(&inner, shard, ends).await;
@@ -374,36 +387,6 @@ impl Reconciler {
                 held_connections::review(&inner, shard, clients).await;
                 TaskOutcome::Reviewed(shard)
             });
-        }
-    }
-
-    /// Reports client activity to each owner in batches. The next report makes up for a lost one.
-    fn report_activity(&self) {
-        let inner = &self.inner;
-        let now = inner.fleet.common.clock.tick();
-        let mut touched: BTreeMap<NodeId, Vec<(ClientId, u32)>> = BTreeMap::new();
-        for shard in inner.fleet.shards.iter() {
-            let Some(with) = self.target_for(shard) else {
-                continue;
-            };
-            let clients = inner.gateway.take_activity(shard.id, now);
-            if with.node == inner.me {
-                // Covers clients that connected while another node was the owner.
-                inner.fleet.touched(clients);
-            } else {
-                touched.entry(with.node).or_default().extend(clients);
-            }
-        }
-        for (node, clients) in touched {
-            for part in clients.chunks(CHUNK_SIZE) {
-                let request = RecordActivity {
-                    clients: part.to_vec(),
-                };
-                if let Err(why) = inner.notify(node, request) {
-                    debug!(error = %why, "cannot report client activity");
-                    break;
-                }
-            }
         }
     }
 

@@ -79,6 +79,8 @@ pub(crate) async fn reconcile_shard(
         if !reconcile_chunk(inner, owner.node, part).await {
             return false;
         }
+        // A local owner responds without waiting.
+        tokio::task::yield_now().await;
     }
     true
 }

@@ -36,6 +36,7 @@ use crate::{
     gateway::{
         activity::{ActivityHandle, OpenedSession},
         concurrency::ShardLimiter,
+        connect_batches::ConnectBatches,
         connections::{ConnectionNotHeld, Gateway},
         reconciliation::GatewayTasks,
         rpc::{MarkConnectionLost, OpenSession, RecordClientError, RecordDisconnects},
@@ -126,6 +127,7 @@ pub(crate) struct Inner {
     pub(crate) orphans: OwnerlessShards,
     /// Limits in-flight connects.
     pub(crate) turns: ShardLimiter,
+    pub(crate) connect_batches: Arc<ConnectBatches>,
     /// Limits disconnects that are sent individually. In a mass disconnect, the background task
     /// sends most of them in batches.
     pub(crate) ends: ShardLimiter,
@@ -167,6 +169,7 @@ impl FleetRouter {
             gateway: Gateway::new(shards),
             orphans: OwnerlessShards::new(shards),
             turns: ShardLimiter::for_connects(shards, common.config.timeout_scale),
+            connect_batches: Arc::default(),
             ends: ShardLimiter::for_disconnects(shards),
             device_shadows: ShadowLimiter::new(shards, common.config.timeout_scale),
             app_shadows: ShadowLimiter::new(shards, common.config.timeout_scale),

@@ -23,6 +23,7 @@ use crate::{
     fleet::rpc::{
         EditDevice, GetClient, ListNamedShadows, ReadStaleShadow, ShadowCall, Unquarantine,
     },
+    gateway::connect_batches::OpenSessions,
     gateway::rpc::{
         CompareDigest, DigestMatches, FindPublishedWills, GetConnectionState, HoldStatus,
         MarkConnectionLost, OpenSession, RecordActivity, RecordClientError, RecordDisconnects,
@@ -88,6 +89,7 @@ requests! {
         WithdrawAudit(WithdrawAudit) since V0_3 as "withdraw_audit",
         WithContext(Box<WithContext>) since V0_4 as "with_context",
         Resend(Resend) since V0_4 as "resend",
+        Connects(OpenSessions) since V0_4 as "connects",
     }
 }
 
@@ -132,5 +134,6 @@ responses! {
         Sites(Box<SiteResponse>),
         DigestMatches(DigestMatches),
         Sorted(Box<SortedPage>),
+        Connects(Vec<FleetResponse>),
     }
 }

@@ -215,6 +215,13 @@ impl Inner {
     ) -> Result<FleetResponse, PeerError> {
         let left = deadline.saturating_duration_since(Instant::now());
         if let Route::Remote(owner) = way {
+            if let FleetRequest::Connect(connect) = request
+                && self.should_batch(shard.id, connect, left)
+            {
+                return self
+                    .send_batched(shard.id, owner.node, connect, deadline)
+                    .await;
+            }
             let mut response = self.call_peer(owner.node, request, left);
             if left <= self.timing.deadline {
                 return response.await;

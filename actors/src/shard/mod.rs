@@ -323,8 +323,8 @@ impl Shard {
         self.alarms.lock().set_again(device.clone(), at, alarm);
     }
 
-    pub(crate) fn take_due_alarms(&self, now: Tick) -> Vec<(ClientId, Alarm)> {
-        self.alarms.lock().take_due(now)
+    pub(crate) fn take_due_alarms(&self, now: Tick, limit: usize) -> Vec<(ClientId, Alarm)> {
+        self.alarms.lock().take_due(now, limit)
     }
 
     /// Rejects commands until the table is recovered for the new term. Clears the previous state,

@@ -13,7 +13,7 @@ use crate::{Config, Refused, shard::slot::Slot};
 
 const UPDATE: &str = r#"{"state":{"reported":{"n":1}}}"#;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_connection_storm_leaves_no_active_actor() {
     let world = Fixture::new(fast_config()).await;
     let ids: Vec<_> = (0..1_000)

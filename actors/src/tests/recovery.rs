@@ -69,7 +69,7 @@ async fn a_hundred_thousand_devices_are_recovered_without_waking_one() {
     assert_eq!(decisions.load(Ordering::SeqCst), 0, "no actor was started");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn timers_that_expired_during_downtime_fire_while_the_clock_advances_in_recovery() {
     const DEVICES: usize = 5_000;
     let before = Fixture::new(fast_config()).await;

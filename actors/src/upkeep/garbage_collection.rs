@@ -33,6 +33,8 @@ const WAITING_MAX: usize = 4_096;
 /// Interval between the starts of two sweeps. The data lives for days, so the delay does not
 /// matter.
 const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
+/// Ticks between checks whether the next sweep is due.
+const IDLE_TICKS: u32 = 20;
 /// Tables in scan order. A device is deleted after its shadow tombstones.
 const TABLES: [Table; 3] = [Table::Shadow, Table::Device, Table::Audit];
 
@@ -55,7 +57,11 @@ impl Sweeper {
         let task = Task::new("garbage_collection").every(common.config.tick);
         task.spawn_fn(move || {
             sweeper.tick(&common, &shards);
-            Next::Scheduled
+            if sweeper.place.is_none() && sweeper.waiting.is_empty() {
+                Next::After(common.config.tick * IDLE_TICKS)
+            } else {
+                Next::Scheduled
+            }
         })
     }
 

@@ -48,7 +48,7 @@ impl Recoveries {
     }
 
     /// Starts recoveries of acquired shards and unloads lost shards.
-    pub(crate) fn reconcile(&mut self, common: &Common, shards: &[Arc<Shard>]) {
+    pub(crate) async fn reconcile(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         if !common.is_serving() || common.is_stopping() {
             return;
         }
@@ -65,7 +65,12 @@ impl Recoveries {
             match term {
                 Some(term) if shard.is_recovered(term) || !shard.may_recover(now) => {},
                 Some(_) => self.begin(shard),
-                None => unload_if_lost(shard, now),
+                None if shard.is_unloaded() => {},
+                None => {
+                    unload_if_lost(shard, now);
+                    // Unloading takes milliseconds, and a node can lose all its shards at once.
+                    task::yield_now().await;
+                },
             }
         }
     }
@@ -117,9 +122,6 @@ impl Recoveries {
 
 /// Unloads a shard that this node no longer owns.
 fn unload_if_lost(shard: &Arc<Shard>, now: Tick) {
-    if shard.is_unloaded() {
-        return;
-    }
     let nodes = &shard.common.nodes;
     // The shard can be lost before this node knows the new owner.
     let is_lost = shard.lapse.mark_lapsed(now) && !shard.common.ledger.leads(shard.id);

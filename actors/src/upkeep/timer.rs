@@ -1,15 +1,16 @@
 //! One timer task per node fires alarms and passivates idle actors. There is no runtime timer per
 //! device.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tokio::{
     sync::watch,
-    task::JoinHandle,
-    time::{MissedTickBehavior, interval},
+    task::{JoinHandle, yield_now},
+    time::{Instant, sleep_until},
 };
 use tracing::error;
 use umbel_core::{device::Input, ids::ClientId, supervision::critical};
+use umbel_storage::polling;
 
 use super::{
     garbage_collection::Sweeper,
@@ -24,6 +25,15 @@ use crate::{
     tasks::TaskHandle,
 };
 
+/// Bounds of the alarms that a shard fires in one round. A failed gateway makes the alarms of all
+/// its clients due together, and they must leave room for the reconnects.
+const ALARMS_MIN: usize = 8;
+const ALARMS_MAX: usize = 256;
+/// Pause between rounds while due alarms are left.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(20);
+/// Ticks between maintenance passes while [`needs_maintenance`] is false.
+const IDLE_TICKS: u32 = 4;
+
 pub(crate) struct TimerTask {
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
@@ -33,27 +43,8 @@ pub(crate) struct TimerTask {
 impl TimerTask {
     pub(crate) fn start(common: Arc<Common>, shards: Arc<[Arc<Shard>]>) -> Self {
         let sweeper = Sweeper::spawn(Arc::clone(&common), Arc::clone(&shards));
-        let (stop, mut stopped) = watch::channel(false);
-        let task = tokio::spawn(critical("shard_timers", async move {
-            let mut ticks = interval(common.config.tick);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
-            let mut recoveries = Recoveries::new();
-            let mut moved = common.nodes.changes();
-            while !*stopped.borrow() {
-                tokio::select! {
-                    _ = ticks.tick() => {
-                        recoveries.reconcile(&common, &shards);
-                        recoveries.log_finished();
-                        run_tick(&common, &shards);
-                    },
-                    // React to ownership changes immediately, not at the next tick.
-                    Ok(()) = moved.changed() => recoveries.reconcile(&common, &shards),
-                    Some(()) = recoveries.next() => recoveries.reconcile(&common, &shards),
-                    changed = stopped.changed() => if changed.is_err() { return },
-                }
-            }
-        }));
+        let (stop, stopped) = watch::channel(false);
+        let task = tokio::spawn(critical("shard_timers", run(common, shards, stopped)));
         Self {
             stop,
             task,
@@ -70,24 +61,87 @@ impl TimerTask {
     }
 }
 
-fn run_tick(common: &Arc<Common>, shards: &[Arc<Shard>]) {
+async fn run(common: Arc<Common>, shards: Arc<[Arc<Shard>]>, mut stopped: watch::Receiver<bool>) {
+    let mut recoveries = Recoveries::new();
+    let mut moved = common.nodes.changes();
+    let mut next_round = Instant::now();
+    let mut next_tick = next_round;
+    let mut next_idle_pass = next_round;
+
+    while !*stopped.borrow() {
+        let has_moved = tokio::select! {
+            () = sleep_until(next_round) => false,
+            Ok(()) = moved.changed() => true,
+            Some(()) = recoveries.next() => true,
+            _ = stopped.changed() => return,
+        };
+        if has_moved {
+            recoveries.reconcile(&common, &shards).await;
+            next_idle_pass = next_tick;
+            continue;
+        }
+
+        let now = Instant::now();
+        if now >= next_tick {
+            next_tick = polling::deadline(common.config.tick);
+            if now >= next_idle_pass || needs_maintenance(&common, &shards) {
+                next_idle_pass = polling::deadline(common.config.tick * IDLE_TICKS);
+                maintain(&common, &shards, &mut recoveries).await;
+            }
+            common.sleep_expired(common.clock.tick());
+        }
+
+        next_round = next_tick;
+        if fire_alarms(&common, &shards).await {
+            next_round = next_tick.min(Instant::now() + BACKLOG_PAUSE);
+        }
+    }
+}
+
+/// Leases can lapse only on a node that has both peers and shards.
+fn needs_maintenance(common: &Common, shards: &[Arc<Shard>]) -> bool {
+    let has_peers = !common.nodes.peers().is_empty();
+    shards
+        .iter()
+        .any(|shard| shard.rolls.is_any_open() || (has_peers && common.ledger.hosts(shard.id)))
+}
+
+async fn maintain(common: &Common, shards: &[Arc<Shard>], recoveries: &mut Recoveries) {
+    recoveries.reconcile(common, shards).await;
+    recoveries.log_finished();
+
     let now = common.clock.tick();
     common.departures.follow(common.nodes.as_ref(), now);
     ownership::record_served(common, shards, now);
     ownership::maintain_shards(shards, now);
-    // Alarms wait during recovery, when actors would reject them. After a long lease lapse they
-    // also wait for the gateways, which could not report their connections.
-    let within = common.config.resync_within;
-    let rings = |shard: &&Arc<Shard>| {
-        shard.recovered_term().is_some() && !shard.lapse.is_recent(now, within)
-    };
-    for shard in shards.iter().filter(rings) {
-        for (device, alarm) in shard.take_due_alarms(now) {
-            fire_alarm(shard, &device, alarm);
+    update_gauges(common, shards);
+}
+
+/// Returns `true` if a shard has more due alarms and the capacity for them.
+async fn fire_alarms(common: &Common, shards: &[Arc<Shard>]) -> bool {
+    let now = common.clock.tick();
+    let mut has_backlog = false;
+    for shard in shards {
+        // Alarms wait during recovery, when actors would reject them. After a long lease lapse they
+        // also wait for the gateways, which could not report their connections.
+        if shard.recovered_term().is_none()
+            || shard.lapse.is_recent(now, common.config.resync_within)
+        {
+            continue;
+        }
+
+        let spare = common.in_flight.spare().min(shard.in_flight.spare());
+        let limit = spare.clamp(ALARMS_MIN, ALARMS_MAX);
+        let alarms = shard.take_due_alarms(now, limit);
+        for (device, alarm) in &alarms {
+            fire_alarm(shard, device, *alarm);
+        }
+        if alarms.len() == limit {
+            has_backlog |= spare > 0;
+            yield_now().await;
         }
     }
-    common.sleep_expired(now);
-    update_gauges(common, shards);
+    has_backlog
 }
 
 /// Delivers an alarm to its device.

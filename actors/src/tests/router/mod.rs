@@ -8,4 +8,5 @@ mod presence;
 mod routing;
 mod schedule;
 mod stale_connections;
+mod storms;
 mod wills;

@@ -443,7 +443,7 @@ async fn a_mass_disconnect_starts_a_bounded_number_of_actors() {
 
 /// The owner may fail between the commit and the event. The gateway then reports the disconnect to
 /// the next owner.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_repeated_disconnect_is_republished_only_by_a_new_owner() {
     let net = TestCluster::new(3).await;
     let epoch = net

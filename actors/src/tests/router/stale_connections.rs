@@ -48,7 +48,7 @@ fn drop_resyncs(label: &str) -> RpcOutcome {
 /// Also drops the responses to connects, after they are committed.
 fn drop_connect_responses(label: &str) -> RpcOutcome {
     match label {
-        "connect" => RpcOutcome::ResponseLost,
+        "connect" | "connects" => RpcOutcome::ResponseLost,
         label => drop_resyncs(label),
     }
 }
@@ -349,7 +349,7 @@ async fn g7_retrying_clients_are_never_reported_offline() {
         let net = TestCluster::new(3).await;
         let (mut dice, mut chance) = (SeededRng(seed), SeededRng(seed + 100));
         net.set_rpc_filter(move |label| match (label, chance.below(8)) {
-            ("connect", 0..=5) | ("holds", 0..=1) => RpcOutcome::ResponseLost,
+            ("connect" | "connects", 0..=5) | ("holds", 0..=1) => RpcOutcome::ResponseLost,
             ("summary" | "resync" | "review", 0..=3) => RpcOutcome::RequestLost,
             _ => RpcOutcome::Delivered,
         });

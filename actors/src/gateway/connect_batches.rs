@@ -1,0 +1,118 @@
+//! Combines a shard's connects during a storm. They share one RPC, and they reach the owner
+//! together, so they also share a log entry. Each keeps its own request ID, response and retries.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use umbel_core::ids::{NodeId, ShardId};
+use umbel_storage::PeerError;
+
+use super::rpc::OpenSession;
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    ports::Peers,
+    router::Inner,
+    rpc::{FleetRequest, FleetResponse, Rpc, WireRequest as _, server},
+};
+
+/// A shard's connects in flight that are sent singly and without delay.
+const SINGLE_CONNECTS_MAX: u16 = 2;
+/// Time for which a batch accepts more connects.
+const LINGER: Duration = Duration::from_millis(20);
+
+type Responder = oneshot::Sender<Result<FleetResponse, PeerError>>;
+type Batch = Vec<(OpenSession, Responder)>;
+
+/// The batches that still accept connects. The shard's connect window bounds their size.
+#[derive(Default)]
+pub(crate) struct ConnectBatches(Mutex<BTreeMap<(ShardId, NodeId), Batch>>);
+
+/// Opens several sessions. The responses have the same order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenSessions(pub Vec<OpenSession>);
+
+impl Rpc for OpenSessions {
+    type Reply = Vec<FleetResponse>;
+
+    async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
+        let connects = self.0.into_iter().map(|connect| async move {
+            let response = server::serve(fleet, from, Box::new(connect).into_request());
+            // One blocked device must not make the other connects time out.
+            let response = timeout(fleet.common.config.connect_within * 3 / 4, response).await;
+            response.unwrap_or(FleetResponse::Refused(Refused::Unknown))
+        });
+        Ok(join_all(connects).await)
+    }
+}
+
+impl Inner {
+    /// A connect with little time left cannot wait for the slowest one of a batch. A request with a
+    /// large will could exceed the frame size together with others.
+    pub(crate) fn should_batch(
+        &self,
+        shard: ShardId,
+        connect: &OpenSession,
+        left: Duration,
+    ) -> bool {
+        const WILL_BYTES_MAX: usize = 512;
+        self.turns.in_flight(shard) > SINGLE_CONNECTS_MAX
+            && left > self.timing.deadline * 3 / 4
+            && umbel_storage::codec::encode(0, &connect.connect.will)
+                .is_ok_and(|will| will.len() <= WILL_BYTES_MAX)
+            && self.supports::<OpenSessions>()
+    }
+
+    pub(crate) async fn send_batched(
+        &self,
+        shard: ShardId,
+        owner: NodeId,
+        connect: &OpenSession,
+        deadline: Instant,
+    ) -> Result<FleetResponse, PeerError> {
+        let (responder, response) = oneshot::channel();
+        let is_first = {
+            let mut batches = self.connect_batches.0.lock();
+            let batch = batches.entry((shard, owner)).or_default();
+            batch.push((connect.clone(), responder));
+            batch.len() == 1
+        };
+
+        if is_first {
+            // A task sends the batch, because any of its callers can be cancelled.
+            let batches = Arc::clone(&self.connect_batches);
+            let peers = Arc::clone(&self.peers);
+            tokio::spawn(async move {
+                sleep(LINGER).await;
+                let batch = batches.0.lock().remove(&(shard, owner));
+                send(peers.as_ref(), owner, batch.unwrap_or_default(), deadline).await;
+            });
+        }
+
+        match timeout_at(deadline, response).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) | Err(_) => Err(PeerError::Unknown(owner)),
+        }
+    }
+}
+
+async fn send(peers: &dyn Peers, owner: NodeId, mut batch: Batch, deadline: Instant) {
+    batch.retain(|(_, responder)| !responder.is_closed());
+    let (connects, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+    let request = FleetRequest::Connects(OpenSessions(connects));
+    let left = deadline.saturating_duration_since(Instant::now());
+
+    let responses = match peers.call(owner, &request, left).await {
+        Ok(FleetResponse::Connects(responses)) => responses.into_iter().map(Ok).collect(),
+        failure => vec![failure; responders.len()],
+    };
+    for (responder, response) in responders.into_iter().zip(responses) {
+        drop(responder.send(response));
+    }
+}

@@ -1,0 +1,106 @@
+//! Events that affect many clients at once.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use umbel_core::{cluster::Release, device::Presence, ids::NodeId};
+
+use super::net::{TestCluster, shard};
+use crate::{
+    bookkeeping::incarnations::Incarnation,
+    device::Work,
+    metrics::CommandKind,
+    ports::Clock as _,
+    tests::{client, connect_request, count, eventually, let_timers_fire},
+};
+
+/// Connects clients of one shard to node 1, all at once.
+async fn connect_all(net: &TestCluster, clients: std::ops::Range<usize>) {
+    let ids = (0..)
+        .map(|n| format!("d{n}"))
+        .filter(|id| shard(id) == shard("d"));
+    let ids: Vec<_> = ids.take(clients.end).skip(clients.start).collect();
+    let connects = ids
+        .iter()
+        .map(|id| net.connect(1, id, connect_request(None)));
+    for epoch in join_all(connects).await {
+        epoch.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_connects_share_a_request_once_all_nodes_support_it() {
+    let net = TestCluster::new(2).await;
+    let requests = || (net.rpc_count("connect"), net.rpc_count("connects"));
+
+    net.node(1).nodes.set_oldest_release(Release::V0_3);
+    connect_all(&net, 0..20).await;
+    assert_eq!(requests(), (20, 0));
+
+    net.node(1).nodes.set_oldest_release(Release::V0_4);
+    connect_all(&net, 20..40).await;
+    assert_eq!(requests(), (22, 1));
+    assert_eq!(count(&net.router(2), Presence::Online), 40);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_whose_response_is_lost_opens_each_session_once() {
+    let net = TestCluster::new(2).await;
+    net.lose_next("connects", || ());
+    connect_all(&net, 0..20).await;
+
+    assert_eq!(count(&net.router(2), Presence::Online), 20);
+    assert!(net.rpc_count("connect") > 2, "the gateway retried");
+    assert!(net.node(1).evicted.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_timers_of_a_lost_gateway_leave_permits_for_reconnects() {
+    let net = TestCluster::new(2).await;
+    connect_all(&net, 0..1_200).await;
+    let owner = net.router(2);
+    net.confirm_dead(&net.kill(1));
+    eventually("all are stale", || count(&owner, Presence::Stale) == 1_200).await;
+
+    net.ledger.hold();
+    net.clock
+        .advance(net.config.rules.grace + Duration::from_secs(1));
+    let_timers_fire().await;
+    assert!(
+        (1..1_000).contains(&net.ledger.held()),
+        "{}",
+        net.ledger.held()
+    );
+
+    net.ledger.release();
+    eventually("all are offline", || {
+        count(&owner, Presence::Offline) == 1_200
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn g7_a_check_from_an_earlier_term_does_not_mark_a_connected_client_as_lost() {
+    let net = TestCluster::new(2).await;
+    net.connect(1, "d", connect_request(None)).await.unwrap();
+    let shard = net.router(2).local().shard_by_id(shard("d")).unwrap();
+    let gateway = Incarnation {
+        node: NodeId(1),
+        boot: 1,
+    };
+    shard.rolls.sweep_gone(gateway);
+    let sweep = Arc::clone(shard.rolls.due(net.clock.tick()).last().unwrap());
+    sweep.set_cursor(None, true);
+
+    net.set_owner(shard.id, Some(2));
+    net.wait_until_served().await;
+    let_timers_fire().await;
+    let check = shard.send(
+        &client("d"),
+        CommandKind::Timer,
+        Work::CheckConnection(sweep),
+    );
+    check.unwrap().await.unwrap().unwrap();
+
+    assert_eq!(net.presence(2, "d").await, Presence::Online);
+}
