@@ -1,6 +1,7 @@
 //! Writes and deletes the rows of durable sessions.
 
 use std::{
+    collections::BTreeSet,
     mem,
     sync::{
         Arc,
@@ -11,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use umbel_core::ids::{ShardId, Term};
-use umbel_storage::{ProposeError, Receipt, Table, Write};
+use umbel_storage::{Operation, ProposeError, Receipt, Table, Write};
 
 use super::{Sessions, redistribute::Leftover};
 use crate::broker::{
@@ -33,6 +34,7 @@ impl Sessions {
     /// term must not write, even if this node regained the shard, because the reloaded sessions
     /// would not know its rows.
     pub(crate) fn propose(&self, shard: ShardId, term: Term, mut writes: Vec<Write>) -> Receipt {
+        self.deletions.prepend_in_doubt(term, &mut writes);
         let generation = self.homes.unwritten_generation(shard);
         writes.extend(generation.map(rows::generation));
         let term = if self.homes.is_following() {
@@ -79,6 +81,8 @@ impl Sessions {
                 self.feed(&row.mailbox);
                 if outcome == Err(ProposeError::Unknown) {
                     // The sender retries with a new row, so delete this one in case it commits.
+                    let key = row_id(&row.mailbox, row.sequence);
+                    self.deletions.in_doubt.lock().insert(key);
                     self.delete_soon(&row.mailbox, row.sequence);
                 }
             } else if outcome.is_ok() {
@@ -117,6 +121,43 @@ impl Sessions {
 pub(crate) struct Deletions {
     waiting: Mutex<Vec<(Arc<Mailbox>, u64)>>,
     scheduled: AtomicBool,
+    /// Those of the rows whose write had an unknown outcome.
+    in_doubt: Mutex<BTreeSet<(Term, Vec<u8>)>>,
+}
+
+fn row_id(mailbox: &Mailbox, sequence: u64) -> (Term, Vec<u8>) {
+    (mailbox.term(), rows::queue_key(mailbox.client(), sequence))
+}
+
+impl Deletions {
+    /// Deletes a session's in-doubt rows together with its next row, which may be their retry.
+    /// Otherwise the next owner could load both, and deliver a QoS 2 message twice.
+    fn prepend_in_doubt(&self, term: Term, writes: &mut Vec<Write>) {
+        let in_doubt = self.in_doubt.lock();
+        if in_doubt.is_empty() {
+            return;
+        }
+
+        let mut keys = BTreeSet::new();
+        for write in writes.iter() {
+            if write.table == Table::Queue
+                && matches!(write.operation, Operation::Put(_))
+                && let Some((session, _sequence)) = write.key.split_last_chunk::<8>()
+            {
+                let earlier = in_doubt.range((term, session.to_vec())..(term, write.key.clone()));
+                keys.extend(earlier.map(|(_, key)| key.clone()));
+            }
+        }
+        let keys = keys.into_iter().take(DELETIONS_MAX);
+        writes.splice(..0, keys.map(|key| Write::delete(Table::Queue, key)));
+    }
+
+    fn finish(&self, mailbox: &Mailbox, sequence: u64) {
+        let mut in_doubt = self.in_doubt.lock();
+        if !in_doubt.is_empty() {
+            in_doubt.remove(&row_id(mailbox, sequence));
+        }
+    }
 }
 
 impl Sessions {
@@ -169,6 +210,7 @@ impl Sessions {
         for (rows, receipt) in proposals {
             if receipt.await.is_ok() {
                 for (mailbox, sequence) in rows {
+                    self.deletions.finish(mailbox, *sequence);
                     let mut state = mailbox.lock();
                     let mut is_waited_for = false;
                     if let Some(outbound) = state.outbound_if_any() {
@@ -184,13 +226,13 @@ impl Sessions {
             } else {
                 // Retry for ended sessions too, because the next owner would treat the rows as
                 // queued messages. A lapsed lease can return in the same term.
-                refused.extend(
-                    rows.iter()
-                        .filter(|(home, _)| {
-                            self.may_write(home) || self.loaded_term(home.shard()) == home.term()
-                        })
-                        .cloned(),
-                );
+                for (home, sequence) in rows {
+                    if self.may_write(home) || self.loaded_term(home.shard()) == home.term() {
+                        refused.push((Arc::clone(home), *sequence));
+                    } else {
+                        self.deletions.finish(home, *sequence);
+                    }
+                }
             }
         }
         if !refused.is_empty() {

@@ -22,6 +22,22 @@ use crate::{
 };
 
 #[tokio::test]
+async fn a_retry_after_an_unknown_outcome_leaves_one_row_for_the_next_owner() {
+    let world = Fixture::new();
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
+    reader.subscribe("a", Qos::ExactlyOnce);
+    let mut writer = world.connect(connect_as("writer", V5)).await;
+    for is_lost in [true, false] {
+        world.ledger.drop_responses(is_lost);
+        writer.publish("a", "x", Qos::ExactlyOnce);
+    }
+
+    let world = world.crash();
+    let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
+    assert_eq!(reader.payloads(), ["x"]);
+}
+
+#[tokio::test]
 async fn a_released_message_resumes_with_pubrel_after_a_crash() {
     let world = Fixture::new();
     let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
