@@ -290,6 +290,26 @@ async fn removing_the_last_allow_does_not_restore_the_default_policy() {
 }
 
 #[tokio::test]
+async fn nodes_read_attachments_after_the_forced_deletion_of_a_policy() {
+    let api = Api::new().await;
+    api.put_spec(
+        "policies/lamps",
+        json!({"Version": "2012-10-17", "Statement": []}),
+    )
+    .await;
+    let (id, _) = add(&api, "lamp").await;
+    let attach = format!("{}/policies/lamps", one(&id));
+    assert_eq!(api.send("PUT", &attach, &[], "").await.status, 200);
+
+    let catalog = &api.node.services.catalog;
+    for (policy, status) in [("lamps", 204), (NOTHING, 409)] {
+        let path = format!("/api/v1/policies/{policy}?force=true");
+        assert_eq!(api.send("DELETE", &path, &[], "").await.status, status);
+        assert!(catalog.read(umbel_core::catalog::may_attach), "{policy}");
+    }
+}
+
+#[tokio::test]
 async fn nodes_read_the_placeholder_of_a_renewed_certificate() {
     let api = Api::new().await;
     let services = &api.node.services;

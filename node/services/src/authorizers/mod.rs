@@ -89,11 +89,14 @@ struct Entry {
     resource: Arc<Resource>,
     /// Its secret is still encrypted.
     definition: Authorizer,
-    /// The later revision of the authorizer and its policy.
+    /// Increases with each change of the authorizer or of its policy document. Local to this node.
     revision: u64,
     policy: Option<Policy>,
+    /// The source of `policy`.
+    document: Option<String>,
     /// Created at first use, because the key of its secret can arrive after the resource.
-    endpoint: OnceLock<Endpoint>,
+    /// A change of the policy keeps it, with its downloaded keys.
+    endpoint: Arc<OnceLock<Endpoint>>,
     /// The time of the last log line, by outcome.
     last_logged: Mutex<BTreeMap<&'static str, Instant>>,
 }
@@ -206,30 +209,34 @@ impl Authorizers {
                 .policy
                 .as_ref()
                 .and_then(|name| catalog.get(Kind::Policy, name));
-            let revision = policy
-                .map_or(0, |policy| policy.revision)
-                .max(resource.revision);
-            let is_same = before
-                .get(name)
-                .is_some_and(|entry| entry.revision == revision);
-            let entry = is_same
-                .then(|| before.remove(name))
-                .flatten()
-                .unwrap_or_else(|| {
-                    Arc::new(Entry {
-                        name: name.clone(),
-                        resource: Arc::clone(resource),
-                        definition,
-                        revision,
-                        policy: policy.map(|policy| {
-                            Policy::parse(&Kind::Policy.redact(&policy.spec))
-                                .unwrap_or_else(|_invalid| Policy::deny_all())
-                        }),
-                        endpoint: OnceLock::new(),
-                        last_logged: Mutex::default(),
-                    })
-                });
-            entries.insert(name.clone(), entry);
+            // Attaching a policy changes its resource, but not its document.
+            let document = policy.map(|policy| Kind::Policy.redact(&policy.spec));
+            let previous = before.get(name);
+            let same_spec = previous.filter(|entry| entry.resource.revision == resource.revision);
+            if same_spec.is_some_and(|entry| entry.document.as_deref() == document.as_deref()) {
+                entries.extend(before.remove_entry(name));
+                continue;
+            }
+
+            let entry = Entry {
+                name: name.clone(),
+                resource: Arc::clone(resource),
+                revision: previous
+                    .map_or(0, |entry| entry.revision + 1)
+                    .max(resource.revision),
+                // A missing policy allows nothing.
+                policy: definition.policy.is_some().then(|| {
+                    document
+                        .as_deref()
+                        .and_then(|text| Policy::parse(text).ok())
+                        .unwrap_or_else(Policy::deny_all)
+                }),
+                document: document.map(String::from),
+                definition,
+                endpoint: same_spec.map_or_else(Arc::default, |entry| Arc::clone(&entry.endpoint)),
+                last_logged: Mutex::default(),
+            };
+            entries.insert(name.clone(), Arc::new(entry));
         }
         before.into_keys().collect()
     }

@@ -242,3 +242,36 @@ async fn a_refresh_keeps_the_principal_until_the_service_rejects_the_client() {
         assert_eq!(current.map(|grant| grant.principal), expected);
     }
 }
+
+#[test]
+fn a_policy_change_keeps_the_keys_and_a_deleted_policy_allows_nothing() {
+    let authorizers = Authorizers::new(Arc::new(FixedClock));
+    let name = Name::parse("web").unwrap();
+    let mut catalog = Catalog::default();
+    let mut put = |kind: Kind, spec: Option<&Value>, revision: u64| {
+        let resource = spec.map(|spec| Resource {
+            spec: spec.to_string(),
+            revision,
+            changed_at: EXPECTED.now,
+            changed_by: "test".to_owned(),
+        });
+        catalog.put(kind, &name, resource);
+        authorizers.apply_catalog(&catalog).len()
+    };
+    let statement = json!({"Effect": "Allow", "Action": "iot:Connect", "Resource": "*"});
+    let policy = json!({"Version": "2012-10-17", "Statement": [statement]});
+    let spec = json!({"type": "http", "url": "http://127.0.0.1/", "policy": "web"});
+    put(Kind::Policy, Some(&policy), 1);
+    put(Kind::Authorizer, Some(&spec), 2);
+    let before = authorizers.entry(&name).unwrap();
+
+    assert_eq!(put(Kind::Policy, Some(&policy), 3), 0, "same document");
+    assert_eq!(put(Kind::Policy, None, 4), 1);
+
+    let after = authorizers.entry(&name).unwrap();
+    assert!(after.revision > before.revision);
+    assert!(Arc::ptr_eq(&before.endpoint, &after.endpoint));
+    let context = umbel_core::policy::Context::new(client());
+    let compiled = after.policy.as_ref().unwrap().compile(&context);
+    assert!(!compiled.may_connect(&client()));
+}

@@ -105,10 +105,7 @@ fn is_deny_only(services: &Services, policy: &Name) -> bool {
 }
 
 /// Stores the placeholder policy and marks it as attached.
-pub(crate) async fn ensure_placeholder(
-    services: &Services,
-    by: &str,
-) -> Result<(), catalog::Refused> {
+pub async fn ensure_placeholder(services: &Services, by: &str) -> Result<(), catalog::Refused> {
     let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
     let document = r#"{"Version":"2012-10-17","Statement":[]}"#.to_owned();
     let create = (Verb::Create(document), Conditions::default());

@@ -123,6 +123,7 @@ impl AccessControl {
             AuthMethod::Password => {
                 let credential = Credential::Password {
                     user: known.principal,
+                    fingerprint: super::signed::secret_hash_of(known),
                 };
                 self.cached_permissions(&Authenticated::connected(credential, known))
             },

@@ -387,11 +387,13 @@ impl AccessControl {
         {
             return Err(AuthError::BadCredentials);
         }
-        self.identity(
-            Authenticated::app(Credential::Password { user }, client),
-            None,
-        )
-        .await
+        let fingerprint = hash.map(permissions::password_fingerprint);
+        let credential = Credential::Password {
+            user,
+            fingerprint: fingerprint.as_deref(),
+        };
+        self.identity(Authenticated::app(credential, client), None)
+            .await
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ring::digest::{SHA256, digest};
 use umbel_actors::Refused;
 use umbel_core::{
     certificates::Certificate,
@@ -33,6 +34,8 @@ pub(super) enum Credential<'a> {
     ClientId,
     Password {
         user: &'a str,
+        /// See [`password_fingerprint`]. `None` for a stored session.
+        fingerprint: Option<&'a str>,
     },
     Bootstrap(&'a CertificateIdentity),
     /// A certificate from a trusted CA, of one device or of a fleet.
@@ -99,7 +102,7 @@ impl<'a> Authenticated<'a> {
         match self.credential {
             Credential::Anonymous => "anonymous".to_owned(),
             Credential::ClientId => self.client.to_string(),
-            Credential::Password { user } => user.to_owned(),
+            Credential::Password { user, .. } => user.to_owned(),
             Credential::Bootstrap(bearer)
             | Credential::Certificate(bearer, _)
             | Credential::Registered(bearer, _) => bearer.certificate_id.clone(),
@@ -136,7 +139,13 @@ impl<'a> Authenticated<'a> {
         };
         match self.credential {
             Credential::Anonymous | Credential::ClientId | Credential::Bootstrap(_) => {},
-            Credential::Password { user } => set(SUBJECT_VARIABLE, user),
+            Credential::Password { user, fingerprint } => {
+                set(SUBJECT_VARIABLE, user);
+                if let Some(fingerprint) = fingerprint {
+                    context.resolved =
+                        vec![(signed::SECRET_HASH.into(), vec![fingerprint.to_owned()])];
+                }
+            },
             Credential::Authorizer(grant) => {
                 if let Some(subject) = &grant.subject {
                     set(SUBJECT_VARIABLE, subject);
@@ -162,6 +171,11 @@ impl<'a> Authenticated<'a> {
     }
 }
 
+/// Identifies the password that opened a connection. The connect may finish after that password was replaced.
+pub(super) fn password_fingerprint(hash: &str) -> String {
+    hex::encode(digest(&SHA256, hash.as_bytes()))
+}
+
 impl AccessControl {
     /// Returns the client's policy, or the reason why it has none.
     pub(super) fn permissions(
@@ -180,8 +194,16 @@ impl AccessControl {
             Credential::Bootstrap(_) => Policy::claim(),
             // The client chooses its device, so the groups must not allow it more.
             Credential::ClientId => with_denials(policies.default_device_policy()),
-            Credential::Password { user } => {
-                let policy = policies.account(user).and_then(|account| account.policy);
+            Credential::Password { user, fingerprint } => {
+                let account = policies.account(user);
+                let hash = account
+                    .as_ref()
+                    .and_then(|account| account.password.as_deref());
+                if fingerprint.is_some() && fingerprint != hash.map(password_fingerprint).as_deref()
+                {
+                    return Err("the password of this user was replaced");
+                }
+                let policy = account.and_then(|account| account.policy);
                 policy.ok_or("no role of this user has a policy for MQTT")?
             },
             Credential::Token { name, secret_hash } => self

@@ -18,7 +18,7 @@ use super::{AccessControl, Authenticated, Credential};
 use crate::users::Gatekeeper;
 
 const PRINCIPAL_PREFIX: &str = "token:";
-/// The entry of a connection's context that identifies the token's secret. A new secret closes the connection.
+/// The entry of a connection's context that identifies the token's secret or the password. A new secret closes the connection.
 pub(super) const SECRET_HASH: &str = "secret-hash";
 pub(super) const NO_POLICY: &str = "the token needs a role with an MQTT policy, or all permissions on devices, shadows and clients; it must have no device scope";
 
@@ -29,7 +29,11 @@ pub(super) fn principal(token: &str) -> String {
 /// Returns the name and the secret's hash of the token that opened a connection.
 pub(super) fn token_of(known: ConnectedClient<'_>) -> Option<(&str, &str)> {
     let name = known.principal.strip_prefix(PRINCIPAL_PREFIX)?;
-    Some((name, known.policy.context()?.values(SECRET_HASH)?.pop()?))
+    Some((name, secret_hash_of(known)?))
+}
+
+pub(super) fn secret_hash_of(known: ConnectedClient<'_>) -> Option<&str> {
+    known.policy.context()?.values(SECRET_HASH)?.pop()
 }
 
 impl AccessControl {

@@ -65,6 +65,7 @@ impl AccessControl {
         let credential = match method {
             AuthMethod::Password => Credential::Password {
                 user: &bearer.certificate_id,
+                fingerprint: None,
             },
             AuthMethod::Anonymous => Credential::Anonymous,
             AuthMethod::ClientId => Credential::ClientId,

@@ -40,6 +40,7 @@ fn settings(admission: Admission) -> IdentitySettings {
         ("aws", AuthMethod::RegisteredCertificate, None),
         ("claimed", AuthMethod::ClientId, None),
         ("anybody", AuthMethod::Anonymous, None),
+        ("apps", AuthMethod::Password, None),
     ];
     let listeners = listeners.map(|(name, identity, shared)| {
         let shared = Vec::from_iter(shared.map(str::to_owned));
@@ -607,4 +608,46 @@ async fn a_certificate_without_a_thing_cannot_use_an_unlisted_device() {
         Kind::Device
     );
     assert!(refusal(fixture.connect("aws", "seen", &chain).await).contains("other credentials"));
+}
+
+#[tokio::test]
+async fn reauthorization_notices_a_password_that_was_replaced_during_the_connect() {
+    let fixture = Fixture::new(Admission::Open);
+    let access = &fixture.access;
+    let mut catalog = policies(&["anna"], false);
+    let mut put = |kind: catalog::Kind, spec: String, revision: u64| {
+        let resource = catalog::Resource {
+            spec,
+            revision,
+            changed_at: NOW,
+            changed_by: "test".to_owned(),
+        };
+        catalog.put(kind, &Name::parse("anna").unwrap(), Some(resource));
+        access.apply_catalog(&catalog);
+    };
+    let user = |hash: &str| format!(r#"{{"password":"$argon2id${hash}","roles":["anna"]}}"#);
+    put(catalog::Kind::Role, r#"{"policy":"anna"}"#.to_owned(), 3);
+    put(catalog::Kind::User, user("old"), 4);
+
+    let fingerprint = permissions::password_fingerprint("$argon2id$old");
+    let credential = Credential::Password {
+        user: "anna",
+        fingerprint: Some(&fingerprint),
+    };
+    let app = Authenticated::app(credential, ClientId::parse("app/1").unwrap());
+    let identity = access.identity(app, None).await.unwrap();
+    let known = ConnectedClient {
+        device: None,
+        is_attached: false,
+        address: LOOPBACK,
+        policy: &identity.policy,
+        listener: &ListenerId::new("apps"),
+        certificates: None,
+        client: &identity.client,
+        principal: &identity.principal,
+    };
+    let is_revoked = || matches!(access.reauthorize(known), Reauthorization::Revoked);
+    assert!(!is_revoked());
+    put(catalog::Kind::User, user("new"), 5);
+    assert!(is_revoked());
 }

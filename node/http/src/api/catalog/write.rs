@@ -13,6 +13,7 @@ use umbel_core::{
     catalog::{Change, ChangeError, Conditions, Decision, Kind, Outcome, Verb, decide},
     escalation::Grant,
     ids::Name,
+    policy::NO_PERMISSIONS_POLICY,
 };
 use umbel_services::{
     access::{Grantor, Principal},
@@ -182,6 +183,9 @@ impl ChangeRequest {
             let tried = evaluate_dry_run(context, &change).await;
             return tried.map_err(|rejected| problem(rejected.into(), &conditions));
         }
+        if kind == Kind::Policy && change.verb == Verb::Delete {
+            Box::pin(keep_attachments_effective(context, &change)).await?;
+        }
         let changed = change_catalog(&context.services, change).await;
         let outcome = changed.map_err(|refused| problem(refused, &conditions))?;
         let status = match outcome {
@@ -195,6 +199,23 @@ impl ChangeRequest {
         let tag = (header::ETAG, etag::for_version(made.revision));
         Ok((status, [tag], Json(shown)).into_response())
     }
+}
+
+/// Prepares the forced deletion of a policy. Nodes read the policies of certificates only while the catalog marks
+/// one as attached. Without that mark, the certificates of the deleted policy would get the default policy.
+async fn keep_attachments_effective(context: &Context, change: &Change) -> Result<(), Problem> {
+    let services = &context.services;
+    if !policies::versions(services, &change.name).is_some_and(|(_, known)| known.is_attached) {
+        return Ok(());
+    }
+    if change.name.as_str() == NO_PERMISSIONS_POLICY {
+        let detail = format!(
+            "forcing the deletion of `{NO_PERMISSIONS_POLICY}` could give its certificates the device policy: detach it, then delete it without `force`"
+        );
+        return Err(Problem::new(Trouble::Conflict).with_detail(detail));
+    }
+    let stored = policies::ensure_placeholder(services, &change.by).await;
+    stored.map_err(|refused| problem(refused, &change.conditions))
 }
 
 /// Evaluates a change against the local catalog without committing it.
