@@ -17,6 +17,7 @@ use tokio::{sync::Semaphore, task::yield_now};
 use umbel_core::{
     ids::{ClientId, ShardId},
     message::{Message, Qos},
+    quota::TRUSTED_PUBLISHER,
     supervision::critical,
 };
 
@@ -44,6 +45,8 @@ const PAUSE_BYTES: usize = 16 << 20;
 const DEFERRED_BYTES_MAX: usize = 128 << 20;
 /// Accounted size of a deferred fan-out's task and tickets.
 const TASK_BYTES: usize = 2_048;
+/// Publisher names that unrelated callers share. Their messages are ordered only by topic.
+const SHARED_PUBLISHERS: [&str; 3] = ["$http", TRUSTED_PUBLISHER, "$rule"];
 
 /// The outcomes of a fan-out.
 pub(super) struct Enqueued {
@@ -63,16 +66,19 @@ impl Enqueued {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum OrderKey {
-    Publisher(Option<ClientId>),
+    Publisher(ClientId),
     Topic(String),
 }
 
 impl OrderKey {
-    fn of(message: &Message) -> [Self; 2] {
-        [
-            Self::Publisher(message.publisher.clone()),
-            Self::Topic(message.topic.clone()),
-        ]
+    fn of(message: &Message) -> impl Iterator<Item = Self> {
+        message
+            .publisher
+            .clone()
+            .filter(|publisher| !SHARED_PUBLISHERS.contains(&publisher.as_str()))
+            .map(Self::Publisher)
+            .into_iter()
+            .chain([Self::Topic(message.topic.clone())])
     }
 }
 
@@ -102,15 +108,13 @@ impl Broadcasts {
         }
         self.last
             .lock()
-            .get(&OrderKey::Publisher(Some(client.clone())))
+            .get(&OrderKey::Publisher(client.clone()))
             .cloned()
     }
 
     fn blocks(&self, message: &Message) -> bool {
         self.bytes.load(Ordering::Acquire) > 0
-            && OrderKey::of(message)
-                .iter()
-                .any(|key| self.last.lock().contains_key(key))
+            && OrderKey::of(message).any(|key| self.last.lock().contains_key(&key))
     }
 
     /// Registers a fan-out and returns its predecessors, or `None` at the memory limit.
@@ -122,7 +126,6 @@ impl Broadcasts {
         self.bytes.fetch_add(bytes, Ordering::AcqRel);
         Some(
             OrderKey::of(message)
-                .into_iter()
                 .filter_map(|key| last.insert(key, queued.clone()))
                 .collect(),
         )

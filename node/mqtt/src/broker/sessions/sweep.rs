@@ -35,13 +35,17 @@ const BACKLOG_INTERVAL: Duration = Duration::from_millis(100);
 /// Approximate number of queue rows per pass. A queue is always read to its end.
 const ROWS_PER_PASS: usize = 2_000;
 
+/// Limit of the count of expired queues, which holds the index lock. Exceeds [`ROWS_PER_PASS`], so
+/// that a full pass still reports a backlog.
+const BACKLOG_QUEUES_MAX: usize = 10_000;
+
 /// Rows read at a time.
 const PAGE: usize = 256;
 
 /// Work left for the next pass.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Backlog {
-    /// Queues with expired messages.
+    /// Queues with expired messages, up to [`BACKLOG_QUEUES_MAX`].
     pub(crate) queues: usize,
     /// Expired retained messages that were found.
     pub(crate) retained: usize,
@@ -91,7 +95,7 @@ impl Sessions {
         for summary in self.common.summaries.iter() {
             let indexes = summary.indexes.lock();
             let expired = indexes.expiries.iter().take_while(|(at, _)| *at <= now);
-            queues += expired.clone().count();
+            queues += expired.clone().take(BACKLOG_QUEUES_MAX - queues).count();
             due.extend(
                 expired
                     .take(ROWS_PER_PASS - due.len())

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use tokio::{task::JoinHandle, time::sleep};
 use umbel_core::{
-    ids::{ClientId, ShardId, Term},
+    ids::{ClientId, NodeId, ShardId, Term},
     message::{Message, Qos},
     streams::Author,
 };
+use umbel_storage::Reachability;
 
 use super::{
     fixture::{Client, V5, connect_as},
@@ -30,7 +31,7 @@ pub(super) fn names_in_shard(count: usize) -> impl Iterator<Item = String> {
 }
 
 async fn stalled_fleet() -> (TestCluster, Vec<Client>) {
-    let net = TestCluster::new(2).await;
+    let net = TestCluster::new(3).await;
     let mut clients = Vec::new();
     for name in names_in_shard(SESSIONS) {
         let mut client = net.connect(1, durable(&name)).await;
@@ -112,6 +113,61 @@ async fn a_broadcast_and_the_message_behind_it_follow_a_moving_shard() {
             .map(|received| received.payload.len())
             .collect();
         assert_eq!(sizes, [PAYLOAD_BYTES, 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_after_a_move_does_not_overtake_a_broadcast_at_the_former_owner() {
+    // The publisher is on the former owner, on the next owner, and on neither.
+    for node in [1, 2, 3] {
+        let (net, mut clients) = stalled_fleet().await;
+        let send = |payload| publish(&net, node, message("fleet/all", payload, Qos::AtLeastOnce));
+        let mut publishes = vec![publish(&net, node, broadcast()), send("1")];
+        sleep_briefly().await;
+        net.move_shard(SHARD, 2);
+        net.converged().await;
+        publishes.push(send("22"));
+        sleep(Duration::from_secs(10)).await;
+        net.refuse(SHARD, Term(1));
+
+        for publish in publishes {
+            assert_eq!(publish.await.unwrap(), Ok(()), "node {node}");
+        }
+        for client in &mut clients {
+            let received = take(client, 3).await;
+            let sizes: Vec<_> = received.iter().map(|packet| packet.payload.len()).collect();
+            assert_eq!(sizes, [PAYLOAD_BYTES, 1, 2], "node {node}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broadcast_at_an_unreachable_node_does_not_delay_the_failover() {
+    let (net, _clients) = stalled_fleet().await;
+    drop(publish(&net, 3, broadcast()));
+    sleep_briefly().await;
+    net.move_shard(SHARD, 2);
+    net.converged().await;
+    net.set_reachability(NodeId(3), NodeId(1), Reachability::Gone);
+
+    let published = publish(&net, 3, from_other("fleet/next"));
+    sleep_briefly().await;
+    assert!(published.is_finished());
+    assert_eq!(published.await.unwrap(), Ok(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_broadcast_does_not_delay_other_http_callers_or_rules() {
+    let (net, _clients) = stalled_fleet().await;
+    let mut app = net.connect(1, connect_as("app", V5)).await;
+    subscribe(&mut app, "unrelated", Qos::AtLeastOnce).await;
+    for name in ["$http", "$rule"] {
+        for mut message in [broadcast(), from_other("unrelated")] {
+            message.publisher = Some(ClientId::parse(name).unwrap());
+            drop(publish(&net, 1, message));
+        }
+        sleep_briefly().await;
+        assert_eq!(app.payloads(), ["22"], "{name}");
     }
 }
 

@@ -156,3 +156,14 @@ async fn totals_and_sweeps_visit_only_sessions_with_expired_messages() {
         (0, None)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sweep_counts_a_bounded_number_of_expired_queues() {
+    let world = Fixture::new();
+    let now = world.broker.now();
+    let expiries =
+        (0..11_000).map(|number| (now, ClientId::parse(&format!("meter{number}")).unwrap()));
+    let summary = world.broker.common.summaries.of(SHARD);
+    summary.indexes.lock().expiries.extend(expiries);
+    assert_eq!(world.broker.sweep().queues, 10_000);
+}

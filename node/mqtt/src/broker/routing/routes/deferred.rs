@@ -187,6 +187,24 @@ impl Routing {
         }
     }
 
+    /// Returns whether a deferred fan-out may still add an earlier message to the queue. Ignores
+    /// unreachable nodes, so that they do not delay a failover.
+    fn awaits_fan_out(&self, awaited: RetryTarget) -> bool {
+        let RetryTarget::Owner(shard) = awaited else {
+            return false;
+        };
+        let is_connected = |node: NodeId| {
+            let peers = self.common.nodes.peers();
+            peers
+                .iter()
+                .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
+        };
+        let nodes = self.routes.lanes.reserving_nodes(shard);
+        nodes
+            .into_iter()
+            .any(|node| node == self.routes.me || is_connected(node))
+    }
+
     /// Returns the size of the next batch: one message while a node is disconnected.
     fn retry_batch_size(&self, awaited: RetryTarget) -> usize {
         let RetryTarget::Node(node, _) = awaited else {
@@ -206,6 +224,12 @@ impl Routing {
 /// Retries the messages for one shard or node until its queue is empty.
 async fn drain_queue(routing: Weak<Routing>, awaited: RetryTarget) {
     loop {
+        while routing
+            .upgrade()
+            .is_some_and(|routing| routing.awaits_fan_out(awaited))
+        {
+            time::sleep(RETRY_DELAY).await;
+        }
         let (mut changes, sent) = {
             let Some(routing) = routing.upgrade() else {
                 return;

@@ -101,11 +101,12 @@ impl Routing {
         };
         let mut shared = Vec::new();
         let publisher = message.publisher.as_ref();
-        let receivers = self
+        let mut receivers = self
             .router
             .receivers(&message.topic, publisher, &scope, |group| {
                 shared.push(group.clone());
             });
+        self.defer_blocked_receivers(&homes, &message, &mut receivers, &mut plan);
         let seen = FirstLookup {
             losses,
             dests: &found.dests,
@@ -131,6 +132,11 @@ impl Routing {
         let is_matched = !receivers.is_empty();
         let own = own_session_shard(&letter.message, &receivers);
         let Enqueued { rows, mut queued } = self.enqueue_all(&letter.message, receivers, patience);
+        let local = LocalCommits {
+            rows,
+            own,
+            is_deferred: queued.known().is_none(),
+        };
         // A session that was unloaded before the enqueue did not get the message.
         let topic = &letter.message.topic;
         self.reroute_lost_shards(topic, &seen, (&mut plan, &mut shared));
@@ -147,7 +153,7 @@ impl Routing {
         let unheard = self.share_with_late_groups(&letter, &shared, otherwise);
         let shared = self.share(&letter.message, shared, patience, otherwise);
         let shared = shared.and(unheard).and(queued);
-        self.send(letter, plan, LocalCommits { rows, own }, is_matched)
+        self.send(letter, plan, local, is_matched)
             .and(shared)
             .and(retained)
     }
@@ -255,11 +261,45 @@ impl Routing {
         }
     }
 
-    fn route_to_shard(&self, homes: &LoadedShards, shard: ShardId, qos: Qos) -> ShardRoute {
-        if qos > Qos::AtMostOnce && self.routes.lanes.has_for_shard(shard) {
-            return ShardRoute::Unavailable; // Do not overtake queued messages.
+    /// Keeps a message behind earlier ones for shards that moved to this node. The plan misses
+    /// these shards, because their filters have left the table.
+    fn defer_blocked_receivers(
+        &self,
+        homes: &LoadedShards,
+        message: &Message,
+        receivers: &mut Vec<Receiver>,
+        plan: &mut DeliveryPlan,
+    ) {
+        if message.qos == Qos::AtMostOnce
+            || !receivers
+                .iter()
+                .any(|receiver| receiver.mailbox.is_durable())
+        {
+            return;
         }
+        let blocked = self.routes.lanes.blocked_shards(homes);
+        if blocked.is_empty() {
+            return;
+        }
+
+        // The plan has already checked the shard of the topic's device.
+        let device = device_of(&message.topic, plan.relay.as_deref()).filter(|_| plan.own_durable);
+        receivers.retain(|Receiver { mailbox, .. }| {
+            let is_blocked = mailbox.is_durable()
+                && blocked.contains(&mailbox.shard())
+                && device.as_ref() != Some(mailbox.client());
+            if is_blocked {
+                plan.defer(mailbox.shard(), Recipients::SESSIONS);
+            }
+            !is_blocked
+        });
+    }
+
+    fn route_to_shard(&self, homes: &LoadedShards, shard: ShardId, qos: Qos) -> ShardRoute {
         match self.common.nodes.owner(shard) {
+            Some(owner) if qos > Qos::AtMostOnce && self.routes.lanes.blocks(shard, owner.term) => {
+                ShardRoute::Unavailable
+            },
             Some(owner) if owner.node != self.routes.me => ShardRoute::Remote(owner.node),
             Some(_) if self.is_served(homes, shard) => ShardRoute::Local,
             Some(_) | None => ShardRoute::Unavailable,
@@ -282,7 +322,7 @@ impl Routing {
         self: &Arc<Self>,
         letter: Envelope,
         mut plan: DeliveryPlan,
-        kept: LocalCommits,
+        mut kept: LocalCommits,
         is_matched: bool,
     ) -> Pending {
         if letter.message.qos == Qos::AtMostOnce {
@@ -307,11 +347,9 @@ impl Routing {
         for (shard, pieces) in plan.held_up {
             known = known.and(self.wait_for_owner(shard, pieces, &letter));
         }
-        let LocalCommits { mut rows, own } = kept;
-        rows.retain(
+        kept.rows.retain(
             |(_, pending)| !matches!(pending, Pending::Ready(outcome) if outcome.is_done()),
         );
-        let kept = LocalCommits { rows, own };
         for (node, part) in &mut plan.parts {
             let volatile = part.volatile();
             if !volatile.is_none() && self.routes.lanes.has_for_node(*node) {
@@ -328,7 +366,7 @@ impl Routing {
             .into_iter()
             .filter(|(_, part)| *part != NodeRecipients::default())
             .map(|(node, part)| {
-                let answer = self.request_delivery(node, letter.deliver(&part));
+                let answer = self.start_delivery(node, letter.deliver(&part));
                 RemoteDelivery { node, part, answer }
             })
             .collect();

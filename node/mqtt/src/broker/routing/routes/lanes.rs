@@ -1,16 +1,20 @@
 //! Ordered retry queues, without I/O or tasks.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use umbel_core::{
-    ids::{NodeId, ShardId},
+    ids::{NodeId, ShardId, Term},
     message::Message,
 };
 use umbel_storage::Boot;
 
-use super::forward::NodeRecipients;
+use super::{LoadedShards, forward::NodeRecipients};
 use crate::broker::{
     delivery::cost,
     peers::routes::{Deliver, MessageId, OwnTopicScope, Relay},
@@ -135,15 +139,95 @@ struct RetryQueue {
 struct QueueMap {
     lanes: BTreeMap<RetryTarget, RetryQueue>,
     bytes: usize,
+    /// Number of [`Reservation`]s by shard and destination.
+    reserved: BTreeMap<ShardId, BTreeMap<Destination, usize>>,
+}
+
+/// The node that got a message, with its term unless it had already lost the shard.
+type Destination = (NodeId, Option<Term>);
+
+impl QueueMap {
+    fn blocks(&self, shard: ShardId, term: Term) -> bool {
+        self.lanes.contains_key(&RetryTarget::Owner(shard))
+            || self
+                .reserved
+                .get(&shard)
+                .is_some_and(|counts| counts.keys().any(|(_, sent_in)| *sent_in != Some(term)))
+    }
+}
+
+/// Keeps the place of a deferred fan-out in a shard's retry queue. Such a fan-out can fail long
+/// after the shard has moved.
+pub(super) struct Reservation<'a> {
+    queues: &'a RetryQueues,
+    shard: ShardId,
+    destination: Destination,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        let mut all = self.queues.0.lock();
+        let counts = all.reserved.entry(self.shard).or_default();
+        counts.retain(|destination, count| {
+            *count -= usize::from(*destination == self.destination);
+            *count > 0
+        });
+        if counts.is_empty() {
+            all.reserved.remove(&self.shard);
+        }
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct RetryQueues(Mutex<QueueMap>);
 
 impl RetryQueues {
-    /// Returns whether messages are queued for a shard.
-    pub(super) fn has_for_shard(&self, shard: ShardId) -> bool {
-        self.0.lock().lanes.contains_key(&RetryTarget::Owner(shard))
+    /// Returns whether a message for the owner in `term` could overtake an earlier one, which is
+    /// queued or still at a former owner.
+    pub(super) fn blocks(&self, shard: ShardId, term: Term) -> bool {
+        self.0.lock().blocks(shard, term)
+    }
+
+    /// Returns the local shards for which [`Self::blocks`] is true.
+    pub(super) fn blocked_shards(&self, homes: &LoadedShards) -> BTreeSet<ShardId> {
+        let all = self.0.lock();
+        let queued = all.lanes.keys().filter_map(|target| match target {
+            RetryTarget::Owner(shard) => Some(shard),
+            RetryTarget::Node(..) => None,
+        });
+        queued
+            .chain(all.reserved.keys())
+            .copied()
+            .filter(|shard| {
+                homes
+                    .get(shard)
+                    .is_some_and(|term| all.blocks(*shard, *term))
+            })
+            .collect()
+    }
+
+    pub(super) fn reserve(
+        &self,
+        shard: ShardId,
+        node: NodeId,
+        term: Option<Term>,
+    ) -> Reservation<'_> {
+        let destination = (node, term);
+        let mut all = self.0.lock();
+        let counts = all.reserved.entry(shard).or_default();
+        *counts.entry(destination).or_default() += 1;
+        Reservation {
+            queues: self,
+            shard,
+            destination,
+        }
+    }
+
+    /// Returns the nodes that have a deferred fan-out for a shard.
+    pub(super) fn reserving_nodes(&self, shard: ShardId) -> Vec<NodeId> {
+        let all = self.0.lock();
+        let counts = all.reserved.get(&shard).into_iter().flatten();
+        counts.map(|((node, _), _)| *node).collect()
     }
 
     /// Returns whether messages are queued for a node.
@@ -188,6 +272,7 @@ impl RetryQueues {
         let QueueMap {
             lanes,
             bytes: total,
+            ..
         } = &mut *all;
         let bytes = cost(&letter.message);
         let is_full = |lane: &RetryQueue| {
@@ -257,6 +342,7 @@ impl RetryQueues {
         let QueueMap {
             lanes,
             bytes: total,
+            ..
         } = &mut *all;
         let Some(lane) = lanes.get_mut(&awaited) else {
             return false;

@@ -11,6 +11,9 @@
 //! retried, later ones queue behind it. One exception remains: a message that fails at an unready
 //! owner or on a broken link may be overtaken by one sent a moment later.
 //!
+//! A broadcast, and a message behind it, can fail long after a shard has moved. Later messages for
+//! that shard queue until the former owner has responded or is unreachable.
+//!
 //! # Duplicates
 //! A retry carries the same message ID, and the owner remembers recent IDs per shard in memory. A
 //! message is queued twice only if the shard changes owner between the commit and a lost response.

@@ -13,7 +13,7 @@ use umbel_storage::PeerError;
 
 use super::{FORWARD_TIMEOUT, Routing, serve::PendingDelivery};
 use crate::broker::peers::{
-    PeerRequest, PeerResponse,
+    PeerRequest, PeerResponse, Peers,
     routes::{Deliver, MessageId, RouteRequest, RouteResponse},
 };
 
@@ -34,16 +34,18 @@ impl Routing {
     ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
         let id = deliver.id;
         let peers = Arc::clone(&self.common.peers);
-        let send =
-            move |request| peers.request(node, PeerRequest::Routes(request), FORWARD_TIMEOUT);
-        let first = send(RouteRequest::Deliver(deliver));
-        Box::pin(async move {
-            let mut response = first.await?;
-            while matches!(response, PeerResponse::Routes(RouteResponse::InProgress)) {
-                response = send(RouteRequest::AwaitDelivery(id)).await?;
-            }
-            Ok(response)
-        })
+        let first = self.start_delivery(node, deliver);
+        Box::pin(async move { final_response(&*peers, node, id, first.await).await })
+    }
+
+    /// Like [`Self::request_delivery`], but returns the first response, which may be `InProgress`.
+    pub(super) fn start_delivery(
+        &self,
+        node: NodeId,
+        deliver: Deliver,
+    ) -> BoxFuture<'static, Result<PeerResponse, PeerError>> {
+        let request = PeerRequest::Routes(RouteRequest::Deliver(deliver));
+        self.common.peers.request(node, request, FORWARD_TIMEOUT)
     }
 
     pub(in crate::broker::routing) fn handle_delivery_request(
@@ -67,7 +69,8 @@ impl Routing {
                     time::sleep(RESULT_RETENTION).await;
                     deliveries.lock().remove(&key);
                 }));
-                return self.poll_delivery(from, deliver.id);
+                // Respond at once, so that the sender reserves the message's place before a move.
+                return Box::pin(std::future::ready(Ok(RouteResponse::InProgress)));
             }
         }
         Box::pin(async move { Ok(delivery.reply().await) })
@@ -86,4 +89,19 @@ impl Routing {
                 .unwrap_or(RouteResponse::InProgress))
         })
     }
+}
+
+/// Polls a node for as long as it responds with `InProgress`.
+pub(super) async fn final_response(
+    peers: &dyn Peers,
+    node: NodeId,
+    id: MessageId,
+    first: Result<PeerResponse, PeerError>,
+) -> Result<PeerResponse, PeerError> {
+    let mut response = first?;
+    while matches!(response, PeerResponse::Routes(RouteResponse::InProgress)) {
+        let request = PeerRequest::Routes(RouteRequest::AwaitDelivery(id));
+        response = peers.request(node, request, FORWARD_TIMEOUT).await?;
+    }
+    Ok(response)
 }

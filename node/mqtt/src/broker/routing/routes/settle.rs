@@ -9,7 +9,8 @@ use umbel_storage::PeerError;
 
 use super::{
     forward::{NodeRecipients, device_of},
-    lanes::{Envelope, Recipients},
+    lanes::{Envelope, Recipients, Reservation},
+    progress::final_response,
 };
 use crate::broker::{
     metrics::{self, Forwarded},
@@ -29,6 +30,8 @@ pub(super) struct LocalCommits {
     pub(super) rows: Vec<(ShardId, Pending)>,
     /// The shard with a row for the topic's own device.
     pub(super) own: Option<ShardId>,
+    /// The message is a running broadcast, or waits for one.
+    pub(super) is_deferred: bool,
 }
 
 /// An in-flight delivery to another node.
@@ -60,8 +63,13 @@ impl Routing {
         let device = device_of(&letter.message.topic, letter.relay.as_deref());
         let own_shard = device.map(|client| self.common.shard_of(&client));
         let own = kept.own;
+        let is_deferred = kept.is_deferred;
         let rows = kept.rows.into_iter().map(|(shard, pending)| {
             let routing = &self;
+            let mut reservations = Vec::new();
+            if is_deferred {
+                reservations.push(routing.reserve(shard, routing.routes.me));
+            }
             async move {
                 let mut failed = Failed::default();
                 let mut outcome = letter.patience.classify(pending.outcome().await);
@@ -72,7 +80,7 @@ impl Routing {
                         failed.add(shard, Recipients::OWN);
                     }
                 }
-                outcome.and(routing.try_again(letter, failed).await)
+                outcome.and(routing.try_again(letter, failed, reservations).await)
             }
         });
         let flights = flights
@@ -81,14 +89,26 @@ impl Routing {
                 let routing = &self;
                 async move {
                     let mut failed = Failed::default();
-                    let answer = answer.await;
+                    let first = answer.await;
+                    let mut reservations = Vec::new();
+                    if matches!(
+                        first,
+                        Ok(PeerResponse::Routes(words::RouteResponse::InProgress))
+                    ) {
+                        let own = own_shard.filter(|_| part.own == OwnTopicScope::Everywhere);
+                        for shard in part.shards.iter().copied().chain(own) {
+                            reservations.push(routing.reserve(shard, node));
+                        }
+                    }
+                    let answer =
+                        final_response(&*routing.common.peers, node, letter.id, first).await;
                     let is_lost = answer.is_err() && !part.volatile().is_none();
                     let mut outcome =
                         evaluate_response(&part, answer, &mut failed, own_shard, letter.patience);
                     if is_lost {
                         outcome = outcome.and(routing.wait_for_node(node, part.volatile(), letter));
                     }
-                    outcome.and(routing.try_again(letter, failed).await)
+                    outcome.and(routing.try_again(letter, failed, reservations).await)
                 }
             });
         let (rows, flights) = tokio::join!(join_all(rows), join_all(flights));
@@ -96,13 +116,28 @@ impl Routing {
         all.fold(Outcome::NoMatch, Outcome::and)
     }
 
-    async fn try_again(&self, letter: &Envelope, failed: Failed) -> Outcome {
+    fn reserve(&self, shard: ShardId, node: NodeId) -> Reservation<'_> {
+        let owner = self.common.nodes.owner(shard);
+        let term = owner
+            .filter(|owner| owner.node == node)
+            .map(|owner| owner.term);
+        self.routes.lanes.reserve(shard, node, term)
+    }
+
+    async fn try_again(
+        &self,
+        letter: &Envelope,
+        failed: Failed,
+        reservations: Vec<Reservation<'_>>,
+    ) -> Outcome {
         // Queue all parts before awaiting any, to keep them ahead of later messages.
         let waiting: Vec<Pending> = failed
             .0
             .into_iter()
             .map(|(shard, pieces)| self.wait_for_owner(shard, pieces, letter))
             .collect();
+        drop(reservations);
+
         let mut outcome = Outcome::NoMatch;
         for pending in waiting {
             outcome = outcome.and(pending.outcome().await);

@@ -71,7 +71,7 @@ fn recipients_added_during_a_retry_stay_queued() {
     assert_eq!(sent[0].1, Recipients::OWN, "only what is left");
     assert!(!lanes.settle(shard, &answers(&sent), Instant::now()));
     assert_eq!(own.known(), Some(Outcome::Done));
-    assert!(!lanes.has_for_shard(ShardId(3)));
+    assert!(!lanes.blocks(ShardId(3), Term(1)));
 }
 
 #[test]
