@@ -1,4 +1,4 @@
-//! Write-behind buffer for the rows that connects and shadow updates change.
+//! Write-behind buffer for the rows that connects, subscriptions and shadow updates change.
 //!
 //! The log already holds these changes, so a crash only means a longer replay. A flush writes each
 //! row once, in key order, as if all buffered entries were one entry.
@@ -25,7 +25,12 @@ use crate::{
 };
 
 /// Queues are left out, because each scan of a queue would skip all its buffered deletions.
-const TABLES: [Table; 3] = [Table::Device, Table::Shadow, Table::Applied];
+const TABLES: [Table; 4] = [
+    Table::Device,
+    Table::Shadow,
+    Table::Subscription,
+    Table::Applied,
+];
 /// Limit per shard. A flush blocks the shard's writes for a few milliseconds.
 pub(super) const BYTES_MAX: usize = 128 << 10;
 /// Memory of a map entry.

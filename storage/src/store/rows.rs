@@ -39,7 +39,7 @@ const PREFIX_BYTES: usize = 3;
 /// not guarantee durability.
 const BACKGROUND_MS: u64 = 3_000;
 
-/// Bytes read for each access that sled's cache must count. See [`Rows::charge_cache`].
+/// Bytes read or written for each access that sled's cache must count. See [`Rows::charge_cache`].
 const BYTES_PER_ACCESS: usize = 1 << 10;
 /// Accesses after which a partition of sled's cache evicts pages.
 const ACCESSES_PER_EVICTION: usize = 64;
@@ -211,7 +211,7 @@ impl Rows {
         Ok(Some(verify_row(row_key, &sealed)?.to_vec()))
     }
 
-    /// Makes sled evict pages in proportion to the bytes read.
+    /// Makes sled evict pages in proportion to the bytes read or written.
     ///
     /// Each of the 256 partitions of sled's cache checks its capacity only on every 64th access,
     /// and a scan accesses each page once. A scan would thus keep 16,384 pages in memory, which is a
@@ -224,7 +224,8 @@ impl Rows {
     }
 
     pub(super) fn put(&self, row_key: &[u8], value: &[u8]) -> Result<(), RowError> {
-        self.change(|db| db.insert(row_key, codec::add_checksum(row_key, value)))
+        self.change(|db| db.insert(row_key, codec::add_checksum(row_key, value)))?;
+        self.charge_cache(row_key, value.len())
     }
 
     /// Writes raw bytes to simulate corruption.
