@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::{random_bool, random_range};
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, topic::DeviceTopics};
 use umbel_engine::EngineConfig;
 
 use crate::trace;
@@ -62,6 +62,11 @@ impl Settings {
     pub(crate) fn engine(self) -> EngineConfig {
         let mut config = EngineConfig::default();
         config.fleet.rules.grace = GRACE;
+        // Chosen at each start, so that the setting changes and the nodes disagree.
+        if random_bool(0.6) {
+            let patterns = ["ordered/{client}/#", "flood/{client}/#"];
+            config.broker.device_topics = DeviceTopics::parse(&patterns).expect("valid patterns");
+        }
         if self.tiny_queues {
             config.fleet.device_in_flight_max = 2;
         }

@@ -8,7 +8,8 @@ use tokio::{sync::mpsc, time::timeout};
 use super::{Clients, connection::Connection, pause};
 use crate::trace;
 
-pub(super) const ORDERED: &str = "ordered";
+/// A device topic on the nodes that have that setting.
+pub(super) const ORDERED: &str = "ordered/reader";
 pub(super) const SHARED: &str = "shared";
 pub(super) const EXACTLY_ONCE: &str = "exactly-once";
 pub(super) const RETAINED: &str = "retained";
@@ -100,11 +101,10 @@ async fn receive(clients: &Clients, connection: &mut Connection) {
 
 /// Publishes increasing numbers, one at a time.
 pub(super) async fn publish(clients: Arc<Clients>, topic: &str) {
+    let name = format!("{topic}-publisher").replace('/', "-");
     let mut number = 0;
     loop {
-        let Some(mut connection) =
-            Connection::open(&clients, &format!("{topic}-publisher"), false, None).await
-        else {
+        let Some(mut connection) = Connection::open(&clients, &name, false, None).await else {
             continue;
         };
         if topic != ORDERED && rand::random_bool(0.7) {
