@@ -777,8 +777,8 @@ export interface paths {
         post?: never;
         /**
          * Detach a policy from a certificate.
-         * @description If no policy remains, the device has the default permissions of devices. A registered or imported certificate gets
-         *     `aws:no-permissions` instead. Detach that to give it the default permissions.
+         * @description A certificate that loses its last `Allow` gets `aws:no-permissions`, which allows nothing. Detach that to give the device
+         *     the default permissions.
          */
         delete: operations["detachPolicy"];
         options?: never;
