@@ -87,12 +87,9 @@ fn attached_policies_apply_on_every_node_and_to_open_connections() {
     assert!(held.error.contains("in use by certificate"), "{held:?}");
 
     for device in ["cam-1", "cam-2"] {
-        let file = cluster
-            .issue_once(device)
-            .join(format!("{device}.pem"))
-            .display()
-            .to_string();
-        ctl(&cluster, 0, &["certificate", "attach", &file, "device"]);
+        let file = cluster.issue_once(device).join(format!("{device}.pem"));
+        let file = file.to_str().unwrap();
+        ctl(&cluster, 0, &["certificate", "attach", file, "device"]);
         change_attachment(&cluster, 0, "detach", device);
     }
     tell("after");
