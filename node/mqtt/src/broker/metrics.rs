@@ -82,7 +82,7 @@ pub fn describe() {
     describe_gauge!(WAITING, "Messages waiting for a shard owner");
     describe_gauge!(
         EXPIRED,
-        "Queues with expired messages, and expired retained messages, that await cleanup"
+        "Queues with expired messages (up to 10,000), and expired retained messages, that await cleanup"
     );
     describe_gauge!(
         WAITING_FOR_MEMBER,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use umbel_core::message::Qos;
+
 use super::ticket::Outcome;
 
 /// The reaction to a busy shard.
@@ -48,6 +50,15 @@ impl RetryPolicy {
             Self::Never | Self::NeverLegacyClient => Duration::from_secs(2),
             Self::WhileBusy => Duration::from_secs(6),
             Self::Will => Duration::from_mins(1),
+        }
+    }
+
+    /// Timeout for the delivery to a shard's sessions. The owner recognizes these retries. It would
+    /// take a retry by an MQTT 3.1.1 session for a new message, which QoS 2 must avoid.
+    pub(crate) const fn delivery_timeout(self, qos: Qos) -> Duration {
+        match (self, qos) {
+            (Self::NeverLegacyClient, Qos::ExactlyOnce) => Duration::from_secs(20),
+            _ => self.owner_timeout(),
         }
     }
 

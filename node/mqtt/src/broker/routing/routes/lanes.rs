@@ -284,7 +284,7 @@ impl RetryQueues {
             return (Pending::Ready(Outcome::Unavailable), false);
         }
         let within = match awaited {
-            RetryTarget::Owner(_) => letter.patience.owner_timeout(),
+            RetryTarget::Owner(_) => letter.patience.delivery_timeout(letter.message.qos),
             RetryTarget::Node(..) => NODE_TIMEOUT,
         };
         let lane = lanes.entry(awaited).or_default();

@@ -98,3 +98,24 @@ fn a_message_behind_a_waiting_will_times_out_first() {
         (None, Some(Outcome::Unavailable))
     );
 }
+
+#[test]
+fn a_qos_2_message_of_an_mqtt_3_client_keeps_its_id_through_a_partition() {
+    let lanes = RetryQueues::default();
+    let shard = RetryTarget::Owner(ShardId(3));
+    let mut envelope = letter(7, 0);
+    envelope.patience = RetryPolicy::NeverLegacyClient;
+    Arc::make_mut(&mut envelope.message).qos = Qos::ExactlyOnce;
+    let began = Instant::now();
+    let (pending, _) = lanes.add(shard, Recipients::SESSIONS, &envelope);
+
+    let failure = [RetryOutcome {
+        count: 7,
+        pieces: Recipients::SESSIONS,
+        outcome: Outcome::Unavailable,
+    }];
+    lanes.settle(shard, &failure, began + Duration::from_secs(10));
+    assert_eq!(pending.known(), None);
+    lanes.settle(shard, &failure, Instant::now() + Duration::from_secs(21));
+    assert_eq!(pending.known(), Some(Outcome::Unavailable));
+}
