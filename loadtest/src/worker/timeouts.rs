@@ -23,6 +23,10 @@ impl Clients {
         let timeout = self.assignment.shape.connection.timeout;
         if let Some(deadline) = self.deadline(client, timeout.micros(), now) {
             let this = self.client_mut(client);
+            // The remaining time is paused while the worker is behind. Without a backoff, the
+            // checks of all waiting attempts would keep it behind.
+            let overdue = now.saturating_sub(this.dialed.saturating_add(timeout.micros()));
+            let deadline = deadline.max(now + overdue);
             this.at = deadline;
             if let (Phase::Dialing, Some(Socket::Memory(stream))) = (this.phase, &this.socket) {
                 stream.send(Frame::Open);
