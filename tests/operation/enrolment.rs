@@ -417,12 +417,17 @@ certificates = ["cameras"]
 
 #[test]
 #[ignore = "system: needs OpenSSL"]
-fn a_shared_certificate_stays_active_when_one_device_renews_it() {
+fn a_renewed_shared_certificate_stays_active_and_passes_on_its_policies() {
     let config = format!("{TLS_NODE_CONFIG}{FLEET}");
     let node = ConfiguredNode::start(&config, |folder| drop(TestCa::create(folder)));
     // The lamp's old certificate is processed after the cameras', so the last wait covers both.
     for (device, status) in [("cameras", "active"), ("lamp", "inactive")] {
         shell_ok(&node, &format!("umbel ca --dir ca issue {device} --out ."));
+        shell_ok(&node, &format!("umbel ctl certificate add {device}.pem"));
+        shell_ok(
+            &node,
+            &format!("umbel ctl certificate attach {device}.pem device"),
+        );
         let (code, answer) = register(&node, device, &json!({ "device_id": device }));
         assert_eq!(code, 200, "{answer}");
         save_certificate(node.folder(), "renewed", &answer, &format!("{device}.key"));
@@ -432,6 +437,7 @@ fn a_shared_certificate_stays_active_when_one_device_renews_it() {
             let known = node.http("GET", &path, &[], b"").json();
             let known = known["items"].as_array()?;
             let is_used = known.iter().any(|one| one["last_used"].is_string());
+            assert!(known.iter().all(|one| one["policies"] == json!(["device"])));
             let is_so = known.iter().any(|one| one["status"] == status);
             (is_used && is_so).then_some(())
         });

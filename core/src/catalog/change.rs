@@ -80,7 +80,7 @@ impl Conditions {
         self
     }
 
-    pub(super) fn is_forced(&self) -> bool {
+    pub fn is_forced(&self) -> bool {
         matches!(&self.differs, Some(RevisionMatch::OneOf(revisions)) if revisions.contains(&FORCED))
     }
 }

@@ -131,12 +131,7 @@ pub(crate) fn check_parent(
 /// Adds the placeholder to a group that loses its last `Allow`. Its devices would otherwise get the default policy.
 pub(crate) fn preserve_restriction(catalog: &Catalog, name: &Name, wanted: &mut JsonObject) {
     let restricts = |policies: &[Name]| policies.iter().any(|policy| !catalog.is_deny_only(policy));
-    let before = catalog.policies_of_group(name);
-    if !restricts(&before)
-        || before
-            .iter()
-            .any(|policy| policy.as_str() == DEFAULT_DEVICE_POLICY)
-    {
+    if !catalog.is_restricting_group(name) {
         return;
     }
 
@@ -163,6 +158,15 @@ impl Catalog {
     /// Whether any group has a policy.
     pub fn has_group_policies(&self) -> bool {
         self.groups_with_policies > 0
+    }
+
+    /// Whether the group's policies replace the default device policy with their own `Allow` statements.
+    pub fn is_restricting_group(&self, group: &Name) -> bool {
+        let policies = self.policies_of_group(group);
+        policies.iter().any(|policy| !self.is_deny_only(policy))
+            && policies
+                .iter()
+                .all(|policy| policy.as_str() != DEFAULT_DEVICE_POLICY)
     }
 
     /// Returns the policies of a group and its ancestors.

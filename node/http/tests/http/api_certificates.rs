@@ -2,14 +2,16 @@
 
 use serde_json::{Value, json};
 use umbel_core::{
+    catalog::{Change, Conditions, Kind, Verb},
     certificates::{Certificate, Month},
     ids::Name,
     policy::NO_PERMISSIONS_POLICY as NOTHING,
     provisioning::EnrollmentAttributes,
 };
 use umbel_pki::{Signer, SigningRequest};
-use umbel_services::provisioning::enrolment::{
-    CertificateSource, EnrolmentCredential, EnrolmentRequest, enrol,
+use umbel_services::{
+    devices::registry_events::change_catalog,
+    provisioning::enrolment::{CertificateSource, EnrolmentCredential, EnrolmentRequest, enrol},
 };
 
 use crate::{
@@ -307,6 +309,52 @@ async fn nodes_read_attachments_after_the_forced_deletion_of_a_policy() {
         assert_eq!(api.send("DELETE", &path, &[], "").await.status, status);
         assert!(catalog.read(umbel_core::catalog::may_attach), "{policy}");
     }
+
+    let placeholder = format!("/api/v1/policies/{NOTHING}");
+    assert_eq!(api.send("DELETE", &placeholder, &[], "").await.status, 409);
+    for policy in ["lamps", NOTHING] {
+        let path = format!("{}/policies/{policy}", one(&id));
+        assert_eq!(api.send("DELETE", &path, &[], "").await.status, 200);
+    }
+    assert_eq!(api.send("DELETE", &placeholder, &[], "").await.status, 204);
+}
+
+#[tokio::test]
+async fn a_group_stays_while_a_member_has_no_other_policy() {
+    let api = Api::new().await;
+    let statement = json!({"Effect": "Allow", "Action": "iot:Connect", "Resource": "*"});
+    api.put_spec(
+        "policies/lamps",
+        json!({"Version": "2012-10-17", "Statement": [statement]}),
+    )
+    .await;
+    api.put_spec("groups/hall", json!({"policies": ["lamps"]}))
+        .await;
+    api.put_spec("groups/room", json!({"parent": "hall"})).await;
+    api.node.add_device("lamp", r#"{"groups":["room"]}"#).await;
+    let (id, _) = add(&api, "lamp").await;
+
+    // The AWS API deletes a group without the native API's search for dependents.
+    let deletion = Change {
+        kind: Kind::Group,
+        name: Name::parse("room").unwrap(),
+        verb: Verb::Delete,
+        conditions: Conditions::default(),
+        by: "test".to_owned(),
+    };
+    let refused = change_catalog(&api.node.services, deletion.clone()).await;
+    assert!(refused.unwrap_err().to_string().contains("device lamp"));
+    let dynamic = json!({"spec": {"query": "type:lamp"}}).to_string();
+    for group in ["hall", "room", "room?dry_run=true"] {
+        let response = api
+            .send("PUT", &format!("/api/v1/groups/{group}"), &[JSON], &dynamic)
+            .await;
+        response.assert_problem(409, "conflict");
+    }
+
+    let attach = format!("{}/policies/lamps", one(&id));
+    assert_eq!(api.send("PUT", &attach, &[], "").await.status, 200);
+    change_catalog(&api.node.services, deletion).await.unwrap();
 }
 
 #[tokio::test]

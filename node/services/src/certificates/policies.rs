@@ -26,6 +26,7 @@ use crate::{Services, catalog};
 
 /// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 8;
+const SCAN_PAGE_SIZE: usize = 1_000;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Maximum number of policies that templates generate. Bootstrap clients choose the parameters, and
@@ -262,20 +263,35 @@ async fn prepare_deletion(
     Ok(Ok(unchanged(revision)))
 }
 
-/// Scans all certificates for one that has the policy.
+/// Scans all certificates for one that has the policy. A certificate with a deleted policy counts as a holder of the
+/// placeholder, without which nodes could stop reading its attachments.
 pub async fn find_holder(
     services: &Services,
     policy: &Name,
 ) -> Result<Option<CertificateId>, Refused> {
+    let is_placeholder = policy.as_str() == NO_PERMISSIONS_POLICY;
     let filter = Filter {
-        policy: Some(policy.clone()),
+        policy: (!is_placeholder).then(|| policy.clone()),
         ..Filter::default()
     };
+    let page_size = if is_placeholder { SCAN_PAGE_SIZE } else { 1 };
+    let is_held = |name: &Name| {
+        name == policy
+            || name.as_str() != DEFAULT_DEVICE_POLICY
+                && services
+                    .catalog
+                    .read(|catalog| catalog.get(Kind::Policy, name).is_none())
+    };
+
     let mut after = None;
     loop {
-        let page = services.certificates.list(filter.clone(), after, 1);
+        let page = services.certificates.list(filter.clone(), after, page_size);
         let page = page.await?;
-        let found = page.certificates.first().map(|one| one.id);
+        let found = page
+            .certificates
+            .iter()
+            .find(|one| one.policies.iter().any(is_held))
+            .map(|one| one.id);
         if found.is_some() || page.next.is_none() {
             return Ok(found);
         }

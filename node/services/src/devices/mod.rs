@@ -3,6 +3,7 @@
 pub mod arn;
 mod counts;
 mod edits;
+mod group_restrictions;
 mod model;
 pub mod registry_events;
 mod tombstones;
@@ -24,6 +25,7 @@ use umbel_core::{
 use self::edits::change_device;
 pub use self::{
     edits::{contention_problem, ensure_listed, is_race, validate_attributes},
+    group_restrictions::check_group_change,
     model::{CLASSIC, State, as_patch, presence},
 };
 use crate::{catalog::CatalogService, clients::ClientService};

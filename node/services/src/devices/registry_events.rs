@@ -61,6 +61,7 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
     if ![Kind::Group, Kind::Type].contains(&kind) {
         return catalog.change(change).await;
     }
+    Box::pin(super::check_group_change(services, &change)).await?;
     let look = || {
         catalog.read(|all| {
             all.get(kind, &name)

@@ -19,7 +19,7 @@ use umbel_services::{
     access::{Grantor, Principal},
     catalog::PreparedChange,
     certificates::{Refused, policies},
-    devices::registry_events::change_catalog,
+    devices::{check_group_change, registry_events::change_catalog},
 };
 
 use super::{
@@ -138,7 +138,9 @@ impl ChangeContext {
             })?
         };
         if let Some(holder) = holder {
-            let detail = format!("the certificate {holder} has this policy: detach it first");
+            let detail = format!(
+                "the certificate {holder} has this policy, or a deleted one: detach it first"
+            );
             return Err(Problem::new(Trouble::Conflict).with_detail(detail));
         }
         if self.is_trial {
@@ -180,6 +182,8 @@ impl ChangeRequest {
         let prepared = prepared.map_err(|refused| problem(refused, &conditions))?;
         let PreparedChange { change, secret } = prepared;
         if self.is_trial {
+            let checked = Box::pin(check_group_change(&context.services, &change)).await;
+            checked.map_err(|refused| problem(refused, &conditions))?;
             let tried = evaluate_dry_run(context, &change).await;
             return tried.map_err(|rejected| problem(rejected.into(), &conditions));
         }
