@@ -14,6 +14,8 @@ use crate::{
 const BUFFER_OVERHEAD_BYTES: usize = 160;
 /// Number of a device's recent layouts to search before a layout is added again.
 const LAYOUT_SEARCH_DEPTH: usize = 32;
+/// A slot may use this many equal shares of the memory limit.
+const SLOT_SHARES_MAX: usize = 3;
 
 /// The records of one device.
 #[derive(Clone, Debug, Default)]
@@ -123,6 +125,25 @@ impl Head {
         Some(std::mem::replace(self.slots.get_mut(slot)?, empty))
     }
 
+    /// Returns the slots to flush so that the rest fits into `bytes_max`, largest first.
+    ///
+    /// A fleet fills all slots at the same rate. With an equal limit for each, all would be flushed
+    /// at once, and no report would be acknowledged meanwhile.
+    pub(crate) fn slots_to_evict(&self, bytes_max: usize) -> Vec<usize> {
+        let mut sizes: Vec<_> = self.slots.iter().map(|slot| slot.bytes).zip(0..).collect();
+        sizes.sort_unstable();
+        let mut total: usize = sizes.iter().map(|(bytes, _)| bytes).sum();
+
+        let mut evicted = Vec::new();
+        while let Some((bytes, number)) = sizes.pop()
+            && (total > bytes_max || bytes > bytes_max / SLOTS * SLOT_SHARES_MAX)
+        {
+            total -= bytes;
+            evicted.push(number);
+        }
+        evicted
+    }
+
     /// Removes the layouts that no buffer references.
     pub(crate) fn forget_unused_layouts(&mut self) {
         self.layouts.retain(|layout| Arc::strong_count(layout) > 1);
@@ -132,5 +153,27 @@ impl Head {
     pub(crate) fn first_journal(&self) -> Option<u64> {
         let slots = self.slots.iter();
         slots.filter_map(|slot| slot.first_journal).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slots_that_fill_at_the_same_rate_are_flushed_one_at_a_time() {
+        const BYTES_MAX: usize = SLOTS * 1000;
+        let mut head = Head::default();
+        for _ in 0..1000 {
+            for slot in &mut head.slots {
+                slot.bytes += 10;
+            }
+            let evicted = head.slots_to_evict(BYTES_MAX);
+            assert!(evicted.len() <= 1, "{evicted:?}");
+            for number in evicted {
+                head.clear(number, 1);
+            }
+            assert!(head.slots.iter().map(|slot| slot.bytes).sum::<usize>() <= BYTES_MAX);
+        }
     }
 }

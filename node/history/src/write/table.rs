@@ -29,8 +29,8 @@ const EVENTS_MAX: usize = 64;
 pub(super) struct TableWriter {
     table: Arc<Table>,
     journal: Journal,
-    /// Size above which a slot is flushed early.
-    slot_bytes_max: usize,
+    /// Size of the head above which slots are flushed early.
+    bytes_max: usize,
 }
 
 impl TableWriter {
@@ -46,7 +46,7 @@ impl TableWriter {
         let highest = flushed.into_iter().max().unwrap_or(0);
         let writer = Self {
             journal: Journal::open(&table.folder, highest)?,
-            slot_bytes_max: bytes_max / SLOTS,
+            bytes_max,
             table,
         };
         for number in writer.journal.numbers() {
@@ -54,7 +54,7 @@ impl TableWriter {
             journal::replay(folder, number, |batch| {
                 head.write().apply(batch, number, now)
             });
-            let full = writer.slots(|slot| slot.bytes > writer.slot_bytes_max);
+            let full = head.read().slots_to_evict(bytes_max);
             if let Err(error) = writer.flush(&full, number, now) {
                 // The writer's next iteration retries and reports the error.
                 tracing::debug!(%error, "a flush during the replay of the journal");
@@ -82,8 +82,8 @@ impl TableWriter {
     pub(super) fn flush_due(&mut self, now: u64) -> Result<(), FileError> {
         // A due time more than one window ahead means that the clock was set back.
         let is_due = |due: u64| due <= now || due > now + WINDOW;
-        let slots =
-            self.slots(|slot| slot.due.is_some_and(is_due) || slot.bytes > self.slot_bytes_max);
+        let mut slots = self.slots(|slot| slot.due.is_some_and(is_due));
+        slots.extend(self.table.head.read().slots_to_evict(self.bytes_max));
         if !slots.is_empty() {
             let number = self.journal.rotate()?;
             self.flush(&slots, number, now)?;
