@@ -36,7 +36,7 @@ pub(crate) struct Plan<'a> {
     /// Additional nodes without shards. If there are any, only they accept connections.
     pub(crate) gateways: usize,
     pub(crate) shards: u16,
-    /// Use [`scheduling::HUGE_PAGES`] if the machine is oversubscribed.
+    /// Use [`scheduling::HUGE_PAGES`], unless there are only a few gateways.
     pub(crate) huge_pages: bool,
 }
 
@@ -61,10 +61,12 @@ impl Plan<'_> {
             "roles = [\"gateway\"]\n"
         };
         let launcher = Launcher::new(self.umbel, &folder, &configure(config.config() + roles)?)?;
-        if !scheduling::is_oversubscribed(self.gateways) {
+        if self.gateways > 0 && !scheduling::is_oversubscribed(self.gateways) {
             return Ok(launcher);
         }
-        let variables = if n < self.nodes {
+        let variables = if self.gateways == 0 {
+            &[]
+        } else if n < self.nodes {
             scheduling::OWNER_ENV
         } else {
             scheduling::GATEWAY_ENV

@@ -227,6 +227,10 @@ impl LargeNodeArgs {
         };
         // A closing connection still counts while its device reconnects.
         let connections = self.devices + self.devices / 4 + 1000;
-        format!("{cluster}{listener}[mqtt]\nmax_connections = {connections}\n{topics}")
+        // As the manual recommends for a large node.
+        let cache = (u64::from(self.devices) * 512).max(64 << 20);
+        format!(
+            "{cluster}{listener}[storage]\ncache = {cache}\n[mqtt]\nmax_connections = {connections}\n{topics}"
+        )
     }
 }

@@ -47,7 +47,7 @@ pub(crate) async fn run(mut args: LargeNodeArgs) -> Result<ExitCode> {
         nodes: args.nodes,
         gateways: 0,
         shards: args.shards,
-        huge_pages: false,
+        huge_pages: true,
     };
     let certificates = args
         .tls
