@@ -18,6 +18,7 @@ pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<S
     while let Some(batch) = shard.queue.take().await {
         let begun = Instant::now();
         let outcome = commit(&shard, log.as_ref(), &batch).await;
+        log.observe_commit(begun.elapsed());
         meters.batch(batch.len(), begun.elapsed(), outcome);
         for proposal in batch {
             meters.settled(outcome, proposal.since.elapsed());

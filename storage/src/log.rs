@@ -152,6 +152,10 @@ pub trait GroupLog: Send + Sync + 'static {
     /// Returns the recent sync latency. Cheap. Poll it periodically to detect a hung sync.
     fn sync_stats(&self) -> SyncStats;
 
+    /// Reports how long a commit took. While commits mostly wait for something other than the disk,
+    /// such as a saturated CPU, the log syncs less often.
+    fn observe_commit(&self, _latency: Duration) {}
+
     /// Groups that hold back disk space and should snapshot and purge.
     fn groups_to_purge(&self) -> Vec<GroupId>;
 }

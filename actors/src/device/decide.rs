@@ -101,13 +101,14 @@ pub(super) struct CommandContext<'a> {
 }
 
 impl CommandContext<'_> {
+    /// Boxes the rare branches, because every connect allocates and copies this future.
     async fn work(&self, work: Work, call: Option<Call>, hot: &mut DeviceCache) -> CommandResult {
         self.ensure_loaded(hot).await?;
         if let Some(call) = call
             && !Bug::NoDeduplication.is_planted()
             && let Some(outcome) = self.applied_before(&call)?
         {
-            return self.replay_response(&call.id, outcome, work, hot).await;
+            return Box::pin(self.replay_response(&call.id, outcome, work, hot)).await;
         }
         let mut memo = call.map(|call| DedupInfo {
             id: call.id,
@@ -117,10 +118,12 @@ impl CommandContext<'_> {
         let input = match work {
             Work::Input(input) => *input,
             Work::Alarm(Alarm::WillPublished(epoch)) => {
-                return self.confirm_will(epoch, hot).await.map(|()| None);
+                return Box::pin(self.confirm_will(epoch, hot)).await.map(|()| None);
             },
             Work::Sync(order) => return Box::pin(self.sync(*order, hot)).await.map(|()| None),
-            Work::Alarm(Alarm::Silence) => return self.handle_heartbeat_timeout(hot).await,
+            Work::Alarm(Alarm::Silence) => {
+                return Box::pin(self.handle_heartbeat_timeout(hot)).await;
+            },
             Work::Alarm(alarm) => alarm.input(),
             Work::CheckConnection(roll) => match self.unconfirmed_epoch(&roll, hot) {
                 Some(epoch) => Input::GatewayLost { epoch },
@@ -156,7 +159,7 @@ impl CommandContext<'_> {
             let (client, record) = (self.slot.id(), hot.record());
             if let Some(before) = stale_connection::before_connect(self.shard, client, record).await
             {
-                self.apply(before, None, hot).await?;
+                Box::pin(self.apply(before, None, hot)).await?;
                 // Reload, because a failed will confirmation clears the cache.
                 self.ensure_loaded(hot).await?;
             }
@@ -189,7 +192,7 @@ impl CommandContext<'_> {
         let answer = self.run(input, memo, hot, &mut wills).await?;
         for epoch in wills {
             self.shard.common.meters.wills.increment(1);
-            if let Err(why) = self.confirm_will(epoch, hot).await {
+            if let Err(why) = Box::pin(self.confirm_will(epoch, hot)).await {
                 // The will is published, so retry only its confirmation. If the shard moves first,
                 // the next owner queries this node.
                 debug!(device = %self.slot.id(), error = %why, "could not record a published will");

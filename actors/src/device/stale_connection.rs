@@ -38,7 +38,7 @@ pub(crate) async fn before_connect(
 ) -> Option<Input> {
     let session = open(record)?;
     let epoch = session.epoch;
-    match check_connection(shard, client, session).await {
+    match Box::pin(check_connection(shard, client, session)).await {
         ConnectionCheck::Held => None,
         ConnectionCheck::Ended(end) => Some(Input::Disconnect(end)),
         ConnectionCheck::Phantom => {
@@ -61,7 +61,7 @@ pub(crate) async fn review(
         return Ok(None);
     };
     let epoch = session.epoch;
-    match check_connection(shard, client, session).await {
+    match Box::pin(check_connection(shard, client, session)).await {
         ConnectionCheck::Held => Ok(None),
         ConnectionCheck::Ended(end) => Ok(Some(Input::Disconnect(end))),
         ConnectionCheck::Phantom => {

@@ -21,6 +21,8 @@ use crate::metrics::Totals;
 
 /// Abandoned connects tracked per shard. Above this, the whole shard is reconciled instead.
 const ABANDONED_MAX: usize = 4_096;
+/// Unrecorded disconnects per shard from which further ones wait for the next batch.
+const DISCONNECT_BACKLOG: usize = 8;
 
 /// A client's pending and abandoned connects.
 #[derive(Default)]
@@ -284,6 +286,10 @@ impl Gateway {
         let clients = self.clients(shard).lock();
         let ends = clients.ended.iter().take(max);
         ends.map(|(client, end)| (client.clone(), *end)).collect()
+    }
+
+    pub(crate) fn has_disconnect_backlog(&self, shard: ShardId) -> bool {
+        self.clients(shard).lock().ended.len() >= DISCONNECT_BACKLOG
     }
 
     pub(crate) fn connection_count(&self, shard: ShardId) -> usize {

@@ -317,7 +317,9 @@ impl FleetRouter {
         if !inner.gateway.queue_disconnect(shard.id, client, end) {
             return Ok(());
         }
-        let Some(_turn) = inner.ends.try_acquire(shard.id) else {
+        let permit = inner.ends.try_acquire(shard.id);
+        let Some(_permit) = permit.filter(|_| !inner.gateway.has_disconnect_backlog(shard.id))
+        else {
             // Batched disconnects share log entries, and the caller does not have to wait.
             if !inner.has_left.swap(true, Ordering::AcqRel) {
                 inner.prompt.notify_one();

@@ -25,6 +25,10 @@ const FLUSH_BYTES_MAX: usize = 8 << 20;
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Accounted overhead per request.
 const REQUEST_BYTES: usize = 64;
+/// Flushes start at least the commit latency divided by this number apart. A sync costs as much CPU
+/// time as a connect, and a fast disk would otherwise get one for almost every entry.
+const FLUSH_INTERVAL_DIVISOR: u32 = 10;
+const FLUSH_INTERVAL_MAX: Duration = Duration::from_millis(8);
 
 /// Handler for a permanent log failure. In production it exits the process.
 pub type FatalHandler = Arc<dyn Fn(&str) + Send + Sync>;
@@ -64,6 +68,7 @@ struct Inner {
     queued_bytes: usize,
     failed: Option<String>,
     stopping: bool,
+    flush_interval: Duration,
 }
 
 /// State shared between the writer thread and callers.
@@ -132,6 +137,22 @@ impl Shared {
         inner.queued_bytes += bytes;
         drop(inner);
         self.work.notify_one();
+    }
+
+    pub(super) fn observe_commit(&self, latency: Duration) {
+        self.inner.lock().flush_interval =
+            (latency / FLUSH_INTERVAL_DIVISOR).min(FLUSH_INTERVAL_MAX);
+    }
+
+    /// Lets requests accumulate after a flush that took `elapsed`. The interval decays, because a
+    /// node that leads no shard observes no commits.
+    pub(super) fn wait_for_next_flush(&self, elapsed: Duration) {
+        let mut inner = self.inner.lock();
+        let interval = inner.flush_interval;
+        inner.flush_interval = interval * 7 / 8;
+        if let Some(remaining) = interval.checked_sub(elapsed) {
+            self.ended.wait_for(&mut inner, remaining);
+        }
     }
 
     /// Lets the writer finish what is queued and end.

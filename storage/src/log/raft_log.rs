@@ -308,6 +308,10 @@ impl GroupLog for Log {
         self.shared.request(group, Change::Remove, done);
     }
 
+    fn observe_commit(&self, latency: Duration) {
+        self.shared.observe_commit(latency);
+    }
+
     fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {
         self.shared.not_failed()?;
         if self.shared.space.admits(purpose) {

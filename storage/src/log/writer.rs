@@ -61,7 +61,9 @@ impl Writer {
     /// Writes until the log stops or fails.
     pub(super) fn run(mut self) {
         while let Some(requests) = self.shared.next_batch() {
+            let start = Instant::now();
             self.flush(requests);
+            self.shared.wait_for_next_flush(start.elapsed());
         }
     }
 

@@ -1,7 +1,7 @@
 //! Delivery requests that outlast the RPC timeout.
 //!
 //! A [broadcast](crate::broker::routing::broadcast) can take many seconds. The sender polls for its
-//! result, so that it can tell a working node from a failed one and does not send the message again.
+//! result, so that it distinguishes a working node from a failed one and does not send the message again.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
