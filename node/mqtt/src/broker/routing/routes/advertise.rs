@@ -70,9 +70,11 @@ impl Routing {
     pub(in crate::broker::routing) fn apply_advertisement(
         &self,
         from: NodeId,
-        said: &Advertisement,
+        advertisement: &Advertisement,
     ) -> words::RouteResponse {
-        let applied = self.routes.change_table(|table| table.apply(from, said));
+        let applied = self
+            .routes
+            .change_table(|table| table.apply(from, advertisement));
         match applied {
             Applied::Yes => words::RouteResponse::Heard,
             Applied::Missed => words::RouteResponse::Missed,
@@ -347,8 +349,8 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
             };
             next_for(&routing, to, &mut cursor)
         };
-        let said = match next {
-            NextAction::Advertise(said) => said,
+        let advertisement = match next {
+            NextAction::Advertise(advertisement) => advertisement,
             NextAction::Wait => {
                 is_reminder_due = true;
                 if changes.changed().await.is_err() {
@@ -371,10 +373,11 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
             },
         };
         is_reminder_due = false;
-        if said.is_first {
+        if advertisement.is_first {
             (stream, sequence) = (stream + 1, 0);
         }
-        let Some(heard) = send_advertisement(&routing, to, (stream, sequence), said).await else {
+        let Some(heard) = send_advertisement(&routing, to, (stream, sequence), advertisement).await
+        else {
             return;
         };
         let Some(routing) = routing.upgrade() else {
@@ -432,7 +435,7 @@ fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> NextAction {
     // Read into a local first, because the recursion takes the lock again.
     let read = cursor.read(&routing.routes.local.lock());
     match read {
-        Some(said) => NextAction::Advertise(said),
+        Some(advertisement) => NextAction::Advertise(advertisement),
         None if cursor.covered() > covered => next_for(routing, to, cursor),
         None => NextAction::Idle,
     }
@@ -444,13 +447,13 @@ async fn send_advertisement(
     routing: &Weak<Routing>,
     to: NodeId,
     (stream, sequence): (u64, u64),
-    said: UpdateBatch,
+    advertisement: UpdateBatch,
 ) -> Option<bool> {
     let mut advertisement = Advertisement {
         boot: Boot::default(),
         stream,
         sequence,
-        items: said.items,
+        items: advertisement.items,
     };
     let mut rejections = 0;
     loop {

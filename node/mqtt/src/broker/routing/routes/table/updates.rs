@@ -13,12 +13,12 @@ impl RouteTable {
     pub(in crate::broker::routing::routes) fn apply(
         &mut self,
         from: NodeId,
-        said: &Advertisement,
+        advertisement: &Advertisement,
     ) -> Applied {
         let now = StreamPosition {
-            boot: said.boot,
-            stream: said.stream,
-            sequence: said.sequence,
+            boot: advertisement.boot,
+            stream: advertisement.stream,
+            sequence: advertisement.sequence,
         };
         let before = self.heard.get(&from);
         let place = before.map(|heard| (heard.boot, heard.stream, heard.sequence));
@@ -39,7 +39,7 @@ impl RouteTable {
         }
         self.heard.insert(from, now);
         let mut is_closed = false;
-        for item in &said.items {
+        for item in &advertisement.items {
             is_closed |= self.apply_update(from, item);
         }
         if is_closed {
