@@ -109,7 +109,10 @@ async fn without_certificate_policy(
     services: &Services,
     device: DeviceView,
 ) -> Result<Option<DeviceId>, umbel_actors::Refused> {
-    let certificates = services.devices.router.certificates_of(&device.id).await?;
+    let Some(id) = device.id.as_device() else {
+        return Ok(None);
+    };
+    let certificates = services.devices.router.certificates_of(&id).await?;
     let lacks_policy = if certificates.is_empty() {
         device.record.last_seen.is_some()
     } else {
@@ -117,5 +120,5 @@ async fn without_certificate_policy(
             .iter()
             .any(|certificate| certificate.policies.is_empty())
     };
-    Ok(lacks_policy.then_some(device.id))
+    Ok(lacks_policy.then_some(id))
 }
