@@ -60,7 +60,11 @@ impl Plan<'_> {
         } else {
             "roles = [\"gateway\"]\n"
         };
-        let launcher = Launcher::new(self.umbel, &folder, &configure(config.config() + roles)?)?;
+        self.tuned_launcher(n, &folder, &configure(config.config() + roles)?)
+    }
+
+    fn tuned_launcher(&self, n: usize, folder: &Path, config: &str) -> Result<Launcher> {
+        let launcher = Launcher::new(self.umbel, folder, config)?;
         if self.gateways > 0 && !scheduling::is_oversubscribed(self.gateways) {
             return Ok(launcher);
         }
@@ -114,7 +118,7 @@ impl Nodes {
         fs::create_dir(&folder)?;
         let config = configure(single_node_config(&folder.join("data")))?;
         Ok(Self {
-            nodes: vec![Launcher::new(plan.umbel, &folder, &config)?.start()?],
+            nodes: vec![plan.tuned_launcher(0, &folder, &config)?.start()?],
             shards: plan.shards,
         })
     }
@@ -344,7 +348,7 @@ impl Nodes {
         for (n, node) in self.nodes.iter_mut().enumerate() {
             let folder = plan.folder.join(format!("node-{n}"));
             let config = fs::read_to_string(folder.join("umbel.toml"))?;
-            *node = Launcher::new(plan.umbel, &folder, &config)?.spawn()?;
+            *node = plan.tuned_launcher(n, &folder, &config)?.spawn()?;
         }
         Ok(began)
     }
