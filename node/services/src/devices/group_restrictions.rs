@@ -4,6 +4,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{
     catalog::{Catalog, Change, ChangeError, Decision, Kind, decide},
+    certificates::Status,
     groups::Group,
     ids::{DeviceId, Name},
     query::Query,
@@ -118,6 +119,7 @@ async fn without_certificate_policy(
     } else {
         certificates
             .iter()
+            .filter(|certificate| certificate.status != Status::Revoked)
             .any(|certificate| certificate.policies.is_empty())
     };
     Ok(lacks_policy.then_some(id))
