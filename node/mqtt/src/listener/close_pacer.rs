@@ -18,10 +18,8 @@ use super::SlotIndex;
 /// Connections per [`INTERVAL`] that close without waiting.
 const IMMEDIATE_MAX: usize = 128;
 const INTERVAL: Duration = Duration::from_millis(10);
-/// Batch size while further connections are lost.
-const SLOW_BATCH_SIZE: usize = 32;
-/// Large enough that the disconnects of a batch share log entries.
-const BATCH_SIZE: usize = 256;
+/// Tokio resumes a task that yields after at most 61 others. A larger batch would outrun the closes.
+const BATCH_SIZE: usize = 32;
 /// The pacer slows down for at most this long while further connections are lost.
 const SLOWDOWN_MAX: Duration = Duration::from_secs(3);
 
@@ -68,14 +66,11 @@ impl ClosePacer {
             self.has_work.notified().await;
             let began = Instant::now();
             let mut previous = 0;
-            let mut size = SLOW_BATCH_SIZE;
-            while let Some(remaining) = self.wake_batch(size, &wake) {
+            while let Some(remaining) = self.wake_batch(&wake) {
                 // A growing queue means that live connections may still wait behind lost ones.
                 if remaining > previous && began.elapsed() < SLOWDOWN_MAX {
-                    size = SLOW_BATCH_SIZE;
                     sleep(INTERVAL).await;
                 } else {
-                    size = BATCH_SIZE;
                     yield_now().await;
                 }
                 previous = remaining;
@@ -84,9 +79,9 @@ impl ClosePacer {
     }
 
     /// Returns the number of connections that still wait, or `None` if none was waiting.
-    fn wake_batch(&self, size: usize, wake: impl Fn(SlotIndex)) -> Option<usize> {
+    fn wake_batch(&self, wake: impl Fn(SlotIndex)) -> Option<usize> {
         let mut state = self.state.lock();
-        let count = state.waiting.len().min(size);
+        let count = state.waiting.len().min(BATCH_SIZE);
         let batch: Vec<_> = state.waiting.drain(..count).collect();
         let remaining = state.waiting.len();
         drop(state);
