@@ -60,7 +60,9 @@ pub enum Refused {
     #[error("the change is too large")]
     TooLarge,
     /// The shard owner is unreachable because the shard is moving or has no quorum. Retryable.
-    #[error("the shard owner is unreachable: the shard is moving, or quorum is lost")]
+    #[error(
+        "the shard owner is unreachable: the shard is moving, or quorum is lost. Retry, or run `umbel ctl status`"
+    )]
     Unavailable,
     /// A newer connection of the client took over. Since 0.2, and only returned for requests that
     /// identify their connection.

@@ -20,6 +20,8 @@ pub enum Kind {
     Clock = 3,
     /// Catalog freshness checks ([`crate::meta::Freshness`]). Since 0.3.0.
     Freshness = 4,
+    /// Link checks ([`crate::meta::Meta::links`]). Since 0.4.0.
+    Links = 5,
 }
 
 /// Dispatcher for [`Service::Control`].
@@ -28,6 +30,7 @@ pub struct Control {
     ownership: OnceLock<Arc<dyn Handler>>,
     meta: OnceLock<Arc<dyn Handler>>,
     clock: OnceLock<Arc<dyn Handler>>,
+    links: OnceLock<Arc<dyn Handler>>,
     freshness: OnceLock<Arc<dyn Handler>>,
 }
 
@@ -47,6 +50,7 @@ impl Control {
             Kind::Meta => &self.meta,
             Kind::Clock => &self.clock,
             Kind::Freshness => &self.freshness,
+            Kind::Links => &self.links,
         };
         if slot.set(handler).is_err() {
             tracing::debug!(?kind, "this kind of control message has a handler already");
@@ -67,6 +71,7 @@ impl Control {
             2 => &self.meta,
             3 => &self.clock,
             4 => &self.freshness,
+            5 => &self.links,
             _ => return None,
         };
         Some((slot.get()?, body.slice(1..)))

@@ -11,6 +11,8 @@ use umbel_storage::ProposeError;
 
 /// 1 while this node rejects credentials because it cannot confirm that its catalog is current.
 pub const CATALOG_STALE: &str = "umbel_cluster_catalog_stale";
+pub const CUT_LINKS: &str = "umbel_cluster_cut_links";
+pub const PARTITIONED: &str = "umbel_cluster_partitioned";
 /// Groups of this node by `state`: owned, other, quarantined.
 pub const GROUPS: &str = "umbel_shard_groups";
 /// Completed proposals, by `outcome`.
@@ -56,6 +58,8 @@ pub const NODES: &str = "umbel_cluster_nodes";
 
 /// Registers the metric descriptions.
 pub fn describe() {
+    describe_gauge!(CUT_LINKS, "Links that are down although both nodes run");
+    describe_gauge!(PARTITIONED, "1 while a partition makes this node unready");
     describe_gauge!(
         CATALOG_STALE,
         "1 while this node cannot confirm that its catalog is current"

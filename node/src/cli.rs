@@ -114,6 +114,10 @@ pub struct NodeArgs {
     /// Write the endpoints to this file as JSON when they are ready.
     #[arg(long, value_name = "FILE")]
     pub ports_file: Option<PathBuf>,
+    /// If this file exists, only answer health probes, and start when it is deleted. Meanwhile, `umbel restore` and
+    /// `umbel cluster recover` can use the data directory.
+    #[arg(long, value_name = "FILE", env = "UMBEL_MAINTENANCE_FILE")]
+    pub maintenance_file: Option<PathBuf>,
     /// Exit when standard input closes, for example when the parent process exits.
     #[arg(long, hide = true)]
     pub until_eof: bool,
@@ -162,14 +166,15 @@ pub enum ClusterCommand {
 
 /// `umbel backup`
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct BackupArgs {
     /// Server address and credentials.
     #[command(flatten)]
     pub connection: Connection,
-    /// Output file. It must not exist yet.
+    /// Output file, or `-` for standard output. The file must not exist yet.
     #[arg(long, value_name = "FILE", required_unless_present = "verify")]
     pub out: Option<PathBuf>,
-    /// Check that this backup is complete and readable, instead of creating one. Needs no running node.
+    /// Check that this backup is complete and readable, instead of creating one. Needs no running node. `-` reads standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "out")]
     pub verify: Option<PathBuf>,
     /// Also back up the telemetry history and the timelines. All nodes must be running.
@@ -178,6 +183,15 @@ pub struct BackupArgs {
     /// Also back up the media files on the disks of the nodes. All nodes must be running.
     #[arg(long, conflicts_with = "verify")]
     pub media: bool,
+    /// Also back up the files of firmware artifacts.
+    #[arg(long, conflicts_with = "verify")]
+    pub firmware: bool,
+    /// Leave out unavailable shards and unreadable files, instead of failing.
+    #[arg(long, conflicts_with = "verify")]
+    pub partial: bool,
+    /// Encrypt the whole backup with the passphrase.
+    #[arg(long, conflicts_with = "verify", requires = "passphrase_file")]
+    pub encrypt: bool,
     /// Also back up the key that decrypts the CA keys, encrypted with the passphrase in the first line of this file. With
     /// --verify, check the passphrase.
     #[arg(long, value_name = "FILE")]
@@ -186,8 +200,9 @@ pub struct BackupArgs {
 
 /// `umbel restore`
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct RestoreArgs {
-    /// Backup file.
+    /// Backup file, or `-` for standard input.
     #[arg(long = "in", value_name = "FILE")]
     pub input: PathBuf,
     /// Configuration file (TOML) of the node. Its data directory must be empty.
@@ -200,7 +215,13 @@ pub struct RestoreArgs {
     /// because devices may have completed them after the backup.
     #[arg(long)]
     pub hold: bool,
-    /// File whose first line is the backup's passphrase. The passphrase unlocks the CA keys.
+    /// Test the backup: the restored node runs alone, and never contacts sinks, channels, S3 or other outside systems.
+    #[arg(long)]
+    pub drill: bool,
+    /// Accept a backup that lacks some shards. These shards start empty.
+    #[arg(long)]
+    pub partial: bool,
+    /// File whose first line is the backup's passphrase. The passphrase unlocks the CA keys, and decrypts an encrypted backup.
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }

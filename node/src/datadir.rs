@@ -65,6 +65,18 @@ const UNFINISHED: &str = "restore.unfinished";
 /// Marker file of an unfinished cluster recovery.
 const UNRECOVERED: &str = "recover.unfinished";
 
+/// Marker file of data that was restored with `--drill`.
+const DRILL: &str = "drill";
+
+/// Marks the restore in progress as a drill. [`end_restore`] makes the mark durable.
+pub(crate) fn mark_drill(path: &Path) -> io::Result<()> {
+    File::create(path.join(DRILL))?.sync_all()
+}
+
+pub(crate) fn is_drill(path: &Path) -> bool {
+    path.join(DRILL).exists()
+}
+
 /// Durably marks a recovery as started. No node starts until it completes.
 pub(crate) fn begin_recovery(path: &Path) -> io::Result<()> {
     File::create(path.join(UNRECOVERED))?.sync_all()?;
@@ -94,14 +106,21 @@ pub(crate) fn end_restore(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Returns whether the directory is missing or contains only `lost+found`.
+/// Returns whether the directory is missing or holds no data. A node that only waited for its
+/// cluster leaves its lock file, and possibly the key of a join request.
 pub(crate) fn is_empty(path: &Path) -> io::Result<bool> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
         entries => entries?,
     };
     for entry in entries {
-        if entry?.file_name() != private::LOST_AND_FOUND {
+        let entry = entry?;
+        let name = entry.file_name();
+        let is_leftover = [private::LOST_AND_FOUND, "lock", "joining.key"]
+            .iter()
+            .any(|known| name == *known)
+            || (name == "cluster" && is_empty(&entry.path())?);
+        if !is_leftover {
             return Ok(false);
         }
     }
@@ -241,6 +260,17 @@ mod tests {
         begin_restore(&path).unwrap();
         discard_restore(&path).unwrap();
         assert!(whole() && fs::read_dir(&path).unwrap().next().is_none());
+    }
+
+    #[test]
+    fn the_directory_of_a_waiting_node_is_empty_until_it_has_an_identity() {
+        let folder = tempfile::tempdir().unwrap();
+        let cluster = DataDir::open(folder.path()).unwrap().join("cluster");
+        fs::create_dir(&cluster).unwrap();
+        fs::write(cluster.join("joining.key"), "").unwrap();
+        assert!(is_empty(folder.path()).unwrap());
+        fs::write(cluster.join("identity.json"), "").unwrap();
+        assert!(!is_empty(folder.path()).unwrap());
     }
 
     #[test]

@@ -29,6 +29,7 @@ const OWNED_ENTRIES: &[&str] = &[
     "restore.unfinished",
     "spool",
     "state",
+    crate::config::VOLUME_LIMITS_FILE,
 ];
 /// Created by the system in the root of a file system.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";

@@ -3,10 +3,10 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use tokio::{net::TcpStream, time::timeout};
 use umbel_actors::ports::Clock as _;
-use umbel_cluster::meta::{ClusterIdentity, refound};
+use umbel_cluster::meta::{ClusterIdentity, is_foreign, refound};
 use umbel_core::{
     ids::{NodeId, ShardId},
     time::Timestamp,
@@ -32,12 +32,15 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
             lost.cluster
         ));
     }
-    ensure!(are_lost, "{}", warning(&lost));
+    if !are_lost {
+        let emptied = describe_emptied_shards(config, lost.shards).await;
+        bail!("{}", warning(&lost, &emptied));
+    }
     for (node, address) in &lost.peers {
-        if is_reachable(*address).await {
+        if is_reachable(*address).await && !is_foreign(&lost, *address, PROBE_TIMEOUT).await {
             bail!(
                 "node {node} answers at {address}: a cluster with a quorum needs no recovery \
-                 (`umbel ctl remove --force` removes lost nodes), and of a minority only one node \
+                 (`umbel ctl cluster repair` removes lost nodes), and of a minority only one node \
                  may be recovered; stop the others first"
             );
         }
@@ -99,16 +102,32 @@ fn list(what: &str, numbers: impl Iterator<Item = u64>) -> String {
     format!("{what}{plural} {}", numbers.join(", "))
 }
 
+async fn describe_emptied_shards(config: &Config, shards: u16) -> String {
+    match OfflineStore::missing_shards(config, shards).await {
+        Ok(missing) if missing.is_empty() => {
+            format!("This node has a replica of all {shards} shards")
+        },
+        Ok(missing) => format!(
+            "{} of {shards} shards have no replica here and LOSE ALL DATA: {}",
+            missing.len(),
+            list("shard", missing.iter().map(|shard| u64::from(shard.0)))
+        ),
+        Err(error) => {
+            format!("Shards that have no replica here begin empty. Cannot list them: {error}")
+        },
+    }
+}
+
 /// Builds the warning that the operator must confirm.
-fn warning(lost: &ClusterIdentity) -> String {
+fn warning(lost: &ClusterIdentity, emptied: &str) -> String {
     let peers = lost.peers.iter();
     let others = list("node", peers.map(|(node, _): &(NodeId, SocketAddr)| node.0));
     format!(
         "nothing was changed. This makes a new cluster out of what node {} holds:\n\
          \x20 * What the others acknowledged and this node had not received yet is lost: the amount is unknown.\n\
-         \x20 * Shards that have no replica here begin empty.\n\
+         \x20 * {emptied}.\n\
          \x20 * For {others} of cluster {} there is no way back. If one of them still runs, clients see two clusters.\n\
-         While a quorum of the nodes runs, or can be started, do that instead. With a backup that is newer than this node's data, use `umbel restore`.\n\
+         While a quorum of the nodes runs, or can be started, use `umbel ctl cluster repair` instead: it keeps the replicas of all survivors. With a backup that is newer than this node's data, use `umbel restore`.\n\
          To continue, keep a copy of the data folder and add --other-nodes-are-lost",
         lost.node, lost.cluster
     )

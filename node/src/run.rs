@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::Result;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::{SignalKind, signal};
 use umbel_actors::ports::Clock as _;
 use umbel_core::supervision::critical;
 use umbel_ctl::{
@@ -27,12 +27,13 @@ use crate::{
         Cli, ClusterCommand, Command, ConfigCommand, DevArgs, NodeArgs, RestoreArgs, UserCommand,
     },
     clock::SystemClock,
-    compose::{Endpoints, Node, TlsListeners, count_reload},
+    compose::{Endpoints, Node},
     config::{self, Config, LoadedConfig, LogFormat},
-    dev, membership,
+    dev, maintenance, membership,
     ports_file::{ports_json, write_json},
     preflight::{self, PreflightError},
     private, recover,
+    reload::{TlsWatcher, log_config_warnings, reload_on_sighup},
     shutdown::{Parent, ShutdownSignals},
     supervisor,
     systemd::{self, notify},
@@ -82,7 +83,7 @@ async fn run(cli: Cli, on_ready: fn(&Config, &mut Node)) -> ExitCode {
         Command::Dev(args) => return Box::pin(dev_node(args)).await,
         Command::Node(args) => return Box::pin(node(args, on_ready)).await,
         Command::Cluster(args) => return Box::pin(cluster_command(args.command)).await,
-        Command::Backup(args) => backup::run(&args).await.and_then(print_line),
+        Command::Backup(args) => backup::run(&args).await,
         Command::Restore(args) => return Box::pin(restore(&args)).await,
         Command::Config(args) => return config_command(&args.command).await,
         Command::Completion { shell } => print_line(help::completion(shell, Cli::documented())),
@@ -218,6 +219,12 @@ async fn cluster_command(command: ClusterCommand) -> ExitCode {
     | ClusterCommand::Recover { config, .. }) = &command;
     match load(Some(config)) {
         Err(code) => code,
+        Ok(loaded) if loaded.config.node.is_drill => {
+            print_error(
+                "the data directory holds a restore drill, which cannot be part of a cluster: empty it first",
+            );
+            ExitCode::FAILURE
+        },
         Ok(loaded) if loaded.config.cluster.link.is_none() => {
             print_error("cluster.bind is not set: other nodes could not reach this one");
             ExitCode::from(USAGE)
@@ -244,12 +251,21 @@ async fn node(args: NodeArgs, on_ready: fn(&Config, &mut Node)) -> ExitCode {
     // Print fatal errors in the log's format.
     let asked = config::load(args.config.as_deref(), std::env::vars_os());
     let is_service = std::env::var_os("JOURNAL_STREAM").is_some();
-    if asked.is_ok_and(|asked| match asked.config.log.format {
-        LogFormat::Json => true,
-        LogFormat::Auto => is_service,
-        LogFormat::Human => false,
-    }) {
+    if asked
+        .as_ref()
+        .is_ok_and(|asked| match asked.config.log.format {
+            LogFormat::Json => true,
+            LogFormat::Auto => is_service,
+            LogFormat::Human => false,
+        })
+    {
         enable_json_errors();
+    }
+    // Precedes the preflight checks, which reject an unfinished restore.
+    if let (Ok(loaded), Some(file)) = (asked, &args.maintenance_file)
+        && file.exists()
+    {
+        return to_exit_code(Box::pin(maintenance::wait(&loaded.config, file)).await);
     }
     match run_preflight(args.config.as_deref()) {
         Err(code) => code,
@@ -348,6 +364,7 @@ async fn serve<T>(
     let is_of_another = warn_of_owner(&config.node.data_dir);
     // Register early, so that a SIGHUP during start-up does not kill the process.
     let hangup = signal(SignalKind::hangup())?;
+    let tls_watcher = TlsWatcher::new(config);
     // Never dropped: an interrupted start ends with the process, as in a crash, because closing
     // could hang on an unresponsive disk.
     let mut starting = ManuallyDrop::new(Box::pin(Node::start(config, metrics)));
@@ -369,6 +386,7 @@ async fn serve<T>(
         "config_reload",
         reload_on_sighup(hangup, path.map(Path::to_owned), node.tls_listeners()),
     ));
+    let watching = tls_watcher.start(node.tls_listeners());
     let asked = tokio::select! {
         signal = end_request.recv() => Ok(signal),
         said_by = node.removed() => Err(said_by),
@@ -390,6 +408,7 @@ async fn serve<T>(
         },
     };
     reloading.abort();
+    drop(watching);
     systemd::stopping(config.node.drain);
     drop(company);
     node.shutdown(config.node.drain).await;
@@ -413,38 +432,6 @@ fn warn_of_owner(data_dir: &Path) -> bool {
         );
     }
     owner.is_some()
-}
-
-fn log_config_warnings(config: &Config) {
-    for warning in warnings::collect_warnings(config, SystemClock::start().wall()) {
-        tracing::warn!("{warning}");
-    }
-}
-
-/// Reloads the certificates on SIGHUP, from the paths in the current configuration file. A failed
-/// reload changes nothing. Other settings need a restart.
-async fn reload_on_sighup(mut hangup: Signal, path: Option<PathBuf>, listeners: TlsListeners) {
-    while hangup.recv().await.is_some() {
-        let (path, listeners) = (path.clone(), listeners.clone());
-        let renewed = tokio::task::spawn_blocking(move || -> Result<()> {
-            let loaded = config::load(path.as_deref(), std::env::vars_os())?;
-            listeners.reload(&loaded.config)?;
-            log_config_warnings(&loaded.config);
-            Ok(())
-        });
-        let renewed = renewed.await.map_err(anyhow::Error::from).flatten();
-        count_reload(renewed.is_ok());
-        match renewed {
-            Ok(()) => tracing::info!("certificates reloaded"),
-            Err(error) => {
-                let why = error_chain(&error);
-                tracing::error!(
-                    why,
-                    "certificates not reloaded: the previous ones stay in use"
-                );
-            },
-        }
-    }
 }
 
 /// Writes the ports file after applying the profiles of `umbel dev`, which scripts rely on.

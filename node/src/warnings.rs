@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rustix::fs::statvfs;
 use rustls::pki_types::CertificateDer;
 use umbel_cluster::meta::ClusterIdentity;
-use umbel_core::time::Timestamp;
+use umbel_core::{cluster::ClusterMap, time::Timestamp};
 use umbel_pki::{
     ValidityPeriod, ValidityStatus, format_unix_time, load_certificates, public_key, subject,
 };
@@ -76,6 +76,17 @@ pub(crate) fn certificate_warnings(now: Timestamp) -> Vec<String> {
         .iter()
         .map(|(place, why)| format!("{place}: renewal is due, but it is not renewed yet: {why}"));
     warnings.chain(late).collect()
+}
+
+/// Warns about a restore drill or a release hold, which should both be temporary.
+pub(crate) fn mode_warning(map: &ClusterMap) -> Option<String> {
+    umbel_web::outbound::check().err().or_else(|| {
+        let release = map.held_release()?;
+        Some(format!(
+            "the cluster is held at the formats of release {release}, and newer features are off: to finish the upgrade, \
+             remove `cluster.hold_release` from all nodes"
+        ))
+    })
 }
 
 /// Records an automatic renewal with the same key.

@@ -21,6 +21,7 @@ pub mod space;
 pub mod state;
 pub mod store;
 pub mod table;
+pub mod versions;
 
 pub use ledger::{Ledger, ProposeError, Receipt};
 pub use nodes::{Boot, Nodes, Owner, Peer, PeerError, Reachability};

@@ -17,6 +17,7 @@ pub mod space {
     pub const FREE: &str = "umbel_disk_free_bytes";
     /// The reserve: with less free space writes are refused.
     pub const RESERVE: &str = "umbel_disk_reserve_bytes";
+    pub const WARNING: &str = "umbel_disk_warning_bytes";
     /// 1 while writes are rejected for lack of disk space.
     pub const FULL: &str = "umbel_disk_full";
 
@@ -30,6 +31,11 @@ pub mod space {
             RESERVE,
             Unit::Bytes,
             "Reserved disk space. The node rejects writes when less is free"
+        );
+        describe_gauge!(
+            WARNING,
+            Unit::Bytes,
+            "Free disk space below which the node warns: `storage.warn_below`"
         );
         describe_gauge!(
             FULL,

@@ -79,4 +79,43 @@ fn empty_nodes_form_one_cluster_and_a_wiped_founder_is_replaced() {
     }
     assert_eq!(cluster.id(first), 4);
     assert_eq!(cluster.node(first).shadow("camera")["version"], version);
+    let nodes = cluster.node(first).get("/api/v1/cluster/nodes").unwrap();
+    assert!(
+        nodes["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|node| node["id"] == 4 && node["name"] == "a")
+    );
+
+    assert_only_members_prevent_a_recovery(&mut cluster);
+}
+
+fn assert_only_members_prevent_a_recovery(cluster: &mut Cluster) {
+    let [first, second, third] = [0, 1, 2];
+    cluster.node_mut(first).kill();
+    let config = cluster.node(first).config();
+    let recover = [
+        "cluster",
+        "recover",
+        "--config",
+        &config,
+        "--other-nodes-are-lost",
+    ];
+    assert!(
+        cluster
+            .node(first)
+            .umbel(&recover)
+            .error
+            .contains("answers at")
+    );
+    cluster.node_mut(second).kill();
+    cluster.node_mut(third).kill();
+    cluster.node(third).wipe();
+    cluster.node_mut(third).spawn();
+    eventually("the empty node listens", || {
+        std::net::TcpStream::connect(cluster.node(third).link()).ok()
+    });
+    let recovered = cluster.node(first).umbel(&recover);
+    assert_eq!(recovered.code, Some(0), "{}", recovered.error);
 }

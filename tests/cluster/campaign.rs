@@ -42,6 +42,13 @@ fn f28_no_kind_of_data_is_lost_in_a_kill_a_rolling_restart_and_a_replacement() {
     campaign(&arguments.split(' ').collect::<Vec<_>>());
 }
 
+#[test]
+#[ignore = "system: a chaos campaign"]
+fn f28_readiness_alone_guides_the_replacement_of_every_volume() {
+    let arguments = "--cycles 1 --seed 3 --faults replace-volumes --shards 24 --workers 4 --devices 4 --queues 1 --pause-ms 30";
+    campaign(&arguments.split(' ').collect::<Vec<_>>());
+}
+
 /// F9, F10. Needs root.
 #[test]
 #[ignore = "slow, system: a chaos campaign"]

@@ -1,6 +1,8 @@
 //! The Helm chart and the compose file. No container engine runs: their own tools validate them, and
 //! their configuration starts processes with a container's network, host name, DNS and user.
 
+mod procedures;
+
 use std::{
     fs,
     net::SocketAddr,
@@ -29,7 +31,7 @@ mount --bind "$ROOT/nsswitch.conf" /etc/nsswitch.conf
 mount --bind "$PROGRAM" "$ROOT/umbel"
 echo "$NAME" >/proc/sys/kernel/hostname
 chown -R 10001:10001 "$ROOT/$NAME" "$ROOT/etc"
-exec setpriv --reuid 10001 --regid 10001 --clear-groups --no-new-privs "$ROOT/umbel" node --config "$ROOT/etc/umbel.toml" "$@"
+exec setpriv --reuid 10001 --regid 10001 --clear-groups --no-new-privs "$ROOT/umbel" "$@"
 "#;
 
 /// Returns a command for a program that `.ci/setup` installs with micromamba.
@@ -51,7 +53,7 @@ fn helm(verb: &str, values: &str) -> Command {
     helm
 }
 
-/// Three nodes and a spare network namespace, with `etc` in place of `/etc/umbel`.
+/// Five network namespaces, with `etc` in place of `/etc/umbel`.
 struct Containers {
     network: Network,
     root: TempDir,
@@ -60,7 +62,7 @@ struct Containers {
 impl Containers {
     fn new(config: &str) -> Self {
         let mut network = Network::create().unwrap();
-        for _ in 0..4 {
+        for _ in 0..5 {
             network.add_node().unwrap();
         }
         let root = tempfile::tempdir().unwrap();
@@ -99,9 +101,9 @@ impl Containers {
         fs::set_permissions(self.path("hosts"), fs::Permissions::from_mode(0o644)).unwrap();
     }
 
-    /// Starts the node `name` in namespace `n`. A pod learns its address from the environment.
-    fn start(&self, name: &str, n: usize, is_pod: bool) -> Process {
-        let (volume, namespace) = (self.path(name), self.namespace(n));
+    /// Returns `umbel` with the user, the volume and the environment of the container `name`.
+    fn command(&self, name: &str) -> Command {
+        let volume = self.path(name);
         fs::create_dir_all(&volume).unwrap();
         let mut command = Command::new("unshare");
         command
@@ -109,9 +111,21 @@ impl Containers {
             .env("ROOT", self.root.path())
             .env("PROGRAM", program("umbel"))
             .env("NAME", name)
+            .env("HOME", &volume)
             .env("RESOLV_MULTI", "on")
             .env("UMBEL__NODE__DATA_DIR", volume.join("data"))
             .env("UMBEL__CLUSTER__SHARDS", "6");
+        command
+    }
+
+    /// Starts the node `name` in namespace `n`. A pod learns its address from the environment.
+    fn start(&self, name: &str, n: usize, is_pod: bool) -> Process {
+        let volume = self.path(name);
+        let namespace = self.namespace(n);
+        let mut command = self.command(name);
+        command
+            .args(["node", "--config"])
+            .arg(self.path("etc/umbel.toml"));
         if is_pod {
             command.env("UMBEL__CLUSTER__ADVERTISE", &namespace.address);
         }
@@ -148,14 +162,14 @@ impl Containers {
     }
 
     /// Waits until these nodes are ready and are one healthy cluster. Returns its ID.
-    fn wait_for_cluster(&self, nodes: [usize; 3]) -> Value {
+    fn wait_for_cluster<const N: usize>(&self, nodes: [usize; N]) -> Value {
         let ids = nodes.map(|n| {
-            eventually(format!("node {n} is in a healthy cluster of three"), || {
+            eventually(format!("node {n} is in a healthy cluster of {N}"), || {
                 let cluster = self
                     .http(n, HTTP_PORT, "GET", "/api/v1/cluster", b"")?
                     .json();
                 let is_ready = self.probe(n, "/readyz")?.status == 200;
-                (is_ready && cluster["nodes"] == 3 && is_cluster_healthy(&cluster))
+                (is_ready && cluster["nodes"] == N && is_cluster_healthy(&cluster))
                     .then(|| cluster["id"].clone())
             })
         });
@@ -212,6 +226,8 @@ fn the_helm_chart_matches_the_kubernetes_schemas() {
     let manifests = folder.path().join("manifests.yaml");
     for values in [
         "replicas=3",
+        "ipv6=true,service.ipFamilyPolicy=PreferDualStack,spreadOverZones=true,maintenance={0,2},holdRelease=0.3,\
+         backupSecret=backup,backup.folder=/backups,backup.keep=3",
         "replicas=5,serviceMonitor.enabled=true,serviceMonitor.labels.team=iot,service.type=LoadBalancer,\
          service.annotations.a=b,storage.className=fast,onePodPerMachine=false,podAnnotations.a=b,extraConfig=[mqtt],\
          extraEnv[0].name=A,extraVolumes[0].name=v,extraVolumeMounts[0].name=v,extraVolumeMounts[0].mountPath=/v",
@@ -230,8 +246,16 @@ fn the_helm_chart_matches_the_kubernetes_schemas() {
             assert_eq!(report.matches(" passed for ").count(), 5, "{report}");
         }
     }
+    let held = run_checked(&mut helm(
+        "template",
+        "holdRelease=0.3,deviceCaSecret=devices",
+    ))
+    .unwrap();
+    assert!(held.contains("HOLD_RELEASE") && !held.contains("hold_release"));
+    assert!(held.contains("name: devices"));
     for (values, advice) in [
         ("replicas=2", "at least 3"),
+        ("maintenance={umbel-0}", "pod numbers"),
         ("bootstrapSecret=", "set bootstrapSecret"),
     ] {
         let rejected = outcome(&mut helm("template", values), "");

@@ -186,3 +186,41 @@ fn the_history_of_a_lost_disk_is_read_from_an_s3_store() {
     });
     assert_eq!(eventually("the hourly value is served", count_hourly), 1);
 }
+
+#[test]
+#[ignore = "slow, system: needs rclone and libfaketime"]
+fn a_backup_with_history_is_completed_from_an_s3_store() {
+    let store = S3Server::start();
+    let more = (store.config("right") + "[history]\narchive = true\n").leak();
+    let options = ClusterOptions {
+        nodes: 1,
+        shards: 1,
+        more,
+        ..ClusterOptions::default()
+    };
+    let mut cluster = Cluster::with(options.clone());
+    let node = cluster.node_mut(0);
+    node.kill();
+    let clock = node.fake_clock();
+    node.start();
+    report(node, "oven", 20, 1);
+    let file = node.folder().join("backup");
+    assert_eq!(back_up(node, &file, &["--history"]).code, Some(0));
+    report(node, "oven", 21, 2);
+
+    clock.set(HOUR).unwrap();
+    eventually("the samples are in the file of their day", || {
+        let files = fs::read_dir(node.folder().join("data/history/samples")).ok()?;
+        files
+            .flatten()
+            .find(|file| file.path().extension() == Some("db".as_ref()))
+    });
+    clock.set(25 * HOUR).unwrap();
+    eventually("the day is archived", || {
+        is_archived(&store, 1, "samples").then_some(())
+    });
+
+    // The first sample is in both the backup and the archive.
+    let (new, _) = restore(&file, options);
+    wait_for_samples(new.node(0), "oven", 2);
+}

@@ -39,6 +39,7 @@ mod partition;
 mod pressure;
 mod quorum_loss;
 mod rebalance;
+mod release_hold;
 mod removal;
 mod renewal;
 mod request_context;

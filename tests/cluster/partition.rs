@@ -137,3 +137,46 @@ fn g7_devices_of_a_gateway_that_was_cut_off_for_a_moment_are_never_offline() {
     let after = cluster.node(1).wait_for_presence(&name, "online");
     assert_eq!(before["epoch"], after["epoch"], "{before} {after}");
 }
+
+#[test]
+#[ignore = "slow, system: needs root"]
+fn f9_a_cut_link_is_shown_and_moves_shards_and_clients() {
+    let cluster = cluster();
+    let _device = cluster.node(1).connect(umbel_tests::Session::new("meter"));
+    cluster.block_one_way(0, 1);
+    cluster.block_one_way(1, 0);
+    eventually("the third node owns all shards", || {
+        cluster
+            .shards(2)?
+            .iter()
+            .all(|shard| shard["owner"] == cluster.id(2))
+            .then_some(())
+    });
+    eventually("the third node names the link", || {
+        let nodes = cluster.node(2).get("/api/v1/cluster/nodes")?.to_string();
+        nodes
+            .contains(&format!("its link to node {} is cut", cluster.id(1)))
+            .then_some(())
+    });
+
+    let ready = || {
+        [0, 1, 2].map(|n| {
+            cluster
+                .node(n)
+                .http("GET", "/readyz", &[], b"")
+                .unwrap()
+                .status
+                == 200
+        })
+    };
+    eventually("one end is unready", || {
+        (ready() == [true, false, true]).then_some(())
+    });
+    eventually("that end has disconnected its client", || {
+        (cluster.node(1).metric("umbel_mqtt_closed_total", "moved") > 0.0).then_some(())
+    });
+    cluster.heal();
+    eventually("all nodes are ready", || {
+        (ready() == [true; 3]).then_some(())
+    });
+}

@@ -1,7 +1,7 @@
 //! Quorum loss: two of three nodes fail.
 
 use serde_json::json;
-use umbel_tests::{Cluster, ClusterOptions, Session, eventually};
+use umbel_tests::{Cluster, ClusterOptions, Member, Session, eventually};
 
 /// F5, G1, G10, G12: without a quorum, requests fail immediately and never return stale data. After
 /// recovery, all acknowledged writes are present.
@@ -194,4 +194,109 @@ fn a_node_without_the_map_refuses_to_recover_and_takes_part_when_the_others_retu
     cluster.node_mut(0).start();
     cluster.node_mut(newcomer).start();
     cluster.wait_until_stable();
+}
+
+#[test]
+#[ignore = "system: five nodes"]
+fn five_nodes_are_repaired_after_two_are_lost() {
+    let mut cluster = Cluster::with(ClusterOptions {
+        nodes: 5,
+        ..ClusterOptions::default()
+    });
+    let devices: Vec<String> = (0..24).map(|n| format!("camera-{n}")).collect();
+    for device in &devices {
+        cluster
+            .node(0)
+            .update_with_retry(device, &json!({ "n": 1 }));
+    }
+    let ids = caught_up_replicas(&cluster, "camera-0");
+    let [first, second, survivor] = ids.map(|id| cluster.index_of(id));
+    let _session = cluster.node(survivor).connect(Session::new("camera-0"));
+    let next_page = second_page(cluster.node(survivor));
+    cluster.node_mut(first).kill();
+    cluster.node_mut(second).kill();
+
+    let offline = cluster.node(first).umbel(&[
+        "cluster",
+        "recover",
+        "--config",
+        &cluster.node(first).config(),
+    ]);
+    assert!(
+        offline.error.contains("LOSE ALL DATA: shard"),
+        "{}",
+        offline.error
+    );
+
+    let node = cluster.node(survivor);
+    let server = node.server();
+    let lost = format!("{},{}", ids[0], ids[1]);
+    let repair = [
+        "ctl", "--server", &server, "cluster", "repair", "--lost", &lost,
+    ];
+    eventually("the dry run names a shard", || {
+        node.umbel(&[&repair[..], &["--dry-run"]].concat())
+            .out
+            .contains("the last writes")
+            .then_some(())
+    });
+    assert_eq!(node.get("/api/v1/cluster").unwrap()["nodes"], 5);
+    eventually("the repair succeeds", || {
+        (node.umbel(&repair).code == Some(0)).then_some(())
+    });
+
+    for device in &devices {
+        assert_eq!(node.shadow(device)["desired"]["n"], 1);
+    }
+    assert!(node.shadow("camera-0")["version"].as_u64() > Some(VERSION_GAP));
+    let stale = node.http("GET", &next_page, &[], b"").unwrap();
+    assert!(
+        stale.text().contains("older than a repair"),
+        "{}",
+        stale.text()
+    );
+    eventually("the shard's client is disconnected", || {
+        let nodes = node.get("/api/v1/cluster/nodes")?;
+        let mut nodes = nodes["items"].as_array()?.iter();
+        nodes.all(|node| node["connections"] == 0).then_some(())
+    });
+
+    cluster.wait_until_stable();
+    cluster.node_mut(first).spawn();
+    assert_eq!(cluster.node_mut(first).wait_for_exit(), Some(3));
+}
+
+/// Creates two named shadows, and returns the path that lists the second.
+fn second_page(node: &Member) -> String {
+    let list = "/api/v1/devices/camera-0/shadows";
+    let headers = [("content-type", "application/merge-patch+json")];
+    for name in ["a", "b"] {
+        let path = format!("{list}/{name}");
+        eventually("the shadow is created", || {
+            let response = node.http("PATCH", &path, &headers, br#"{"desired":{"n":1}}"#);
+            (response.ok()?.status == 200).then_some(())
+        });
+    }
+
+    let page = node.get(&format!("{list}?limit=1")).unwrap();
+    let path = format!("{list}?cursor={}", page["next"].as_str().unwrap());
+    assert!(node.get(&path).is_some());
+    path
+}
+
+/// Waits until no replica lags, and returns the IDs of the nodes that store a device.
+fn caught_up_replicas(cluster: &Cluster, device: &str) -> [u64; 3] {
+    let shards = eventually("all replicas have caught up", || {
+        let shards = cluster.shards(0)?;
+        let is_current = shards
+            .iter()
+            .flat_map(|shard| shard["copies"].as_array().unwrap())
+            .all(|replica| replica["lag"] == 0);
+        is_current.then_some(shards)
+    });
+    let shard = shards
+        .iter()
+        .find(|shard| shard["id"] == cluster.shard_of(device))
+        .unwrap();
+    [0, 1, 2].map(|n| shard["planned"][n].as_u64().unwrap())
 }

@@ -88,6 +88,11 @@ impl Member {
         }
     }
 
+    /// Sets the binary for later starts and commands.
+    pub fn set_program(&mut self, program: &Path) {
+        self.launcher.set_program(program).unwrap();
+    }
+
     /// Sets the open file limit for later starts.
     pub fn limit_files(&mut self, most: u64) {
         self.launcher.limit_files(most);

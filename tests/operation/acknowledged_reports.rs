@@ -2,7 +2,10 @@
 
 use std::{fs, time::Duration};
 
-use umbel_tests::{Node, RawMqtt, Session, eventually, framed};
+use serde_json::json;
+use umbel_tests::{Node, RawMqtt, Session, TEST_TIMEOUT, eventually, framed};
+
+use super::alerts::define;
 
 const TOPIC: &str = "umbel/devices/meter/telemetry";
 
@@ -12,6 +15,15 @@ fn publish(topic: &str, id: u8) -> Vec<u8> {
     let payload = format!(r#"{{"n":{id}}}"#);
     let body = [&[0, length], topic.as_bytes(), &[0, id], payload.as_bytes()];
     framed(0x32, &body.concat())
+}
+
+/// Sums a counter over its labels.
+fn total(node: &Node, metric: &str) -> u64 {
+    let page = node.http("GET", "/metrics", &[], b"").text();
+    let lines = page.lines().filter(|line| line.starts_with(metric));
+    lines
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+        .sum()
 }
 
 #[test]
@@ -48,10 +60,7 @@ fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
     let mut legacy = RawMqtt::connected(node.at.mqtt, "meter", 60);
     legacy.send(&publish(TOPIC, 1));
     eventually("the session has retried the write twice", || {
-        let streams = node.get("/api/v1/stream-status");
-        let mut streams = streams["items"].as_array()?.iter();
-        let telemetry = streams.find(|stream| stream["name"] == "telemetry")?;
-        (telemetry["reports"].as_u64()? >= 3).then_some(())
+        (total(&node, "umbel_history_dropped_total") >= 3).then_some(())
     });
     legacy.set_read_timeout(Duration::from_millis(1));
     assert_eq!(legacy.packet(), None);
@@ -63,7 +72,7 @@ fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
     let json = [("content-type", "application/json")];
     let heartbeat = node.http("POST", "/api/v1/devices/box/heartbeat", &json, b"{}");
     assert_eq!(heartbeat.status, 503, "{}", heartbeat.text());
-    let message = serde_json::json!({"topic": TOPIC, "payload": r#"{"n":1}"#, "qos": 1});
+    let message = json!({"topic": TOPIC, "payload": r#"{"n":1}"#, "qos": 1});
     let posted = node.http(
         "POST",
         "/api/v1/messages",
@@ -71,4 +80,41 @@ fn acknowledged_reports_survive_a_kill_and_unstored_ones_are_rejected() {
         message.to_string().as_bytes(),
     );
     assert_eq!(posted.status, 504, "{}", posted.text());
+}
+
+#[test]
+fn a_retry_for_failed_spools_repeats_no_report_rule_or_delivery() {
+    let node = Node::start();
+    let spools = node.folder().join("data/state/spool");
+    fs::write(&spools, "not a folder").unwrap();
+    let sink = json!({"type": "webhook", "url": format!("http://{}/", node.at.http), "paused": true, "topics": [TOPIC, "copies"]});
+    define(&node, "sinks/hook", &sink);
+    let actions = json!([{"type": "republish", "topic": "copies", "qos": 1}, {"type": "sink", "sink": "hook"}]);
+    define(
+        &node,
+        "rules/copy",
+        &json!({"sql": format!("SELECT * FROM '{TOPIC}'"), "actions": actions}),
+    );
+    let mut reader = Session::new("reader");
+    assert_eq!(reader.try_open(node.at.mqtt), Some(0));
+    reader.subscribe("copies", 1);
+    let sink_status = || node.get("/api/v1/sinks/hook")["status"].take();
+    eventually("the sink has failed to open its spool", || {
+        sink_status()["last_error"].is_object().then_some(())
+    });
+
+    let mut meter = RawMqtt::connected(node.at.mqtt, "meter", 60);
+    meter.send(&publish(TOPIC, 1));
+    eventually("each of the three records has failed twice", || {
+        (total(&node, "umbel_sink_dropped_total") >= 6).then_some(())
+    });
+    fs::remove_file(&spools).unwrap();
+    assert_eq!(meter.packet().unwrap(), [0x40, 2, 0, 1]);
+
+    assert_eq!(sink_status()["waiting"], 3);
+    let series = node.get("/api/v1/devices/meter/history?metric=n&step=200y");
+    assert_eq!(series["points"][0]["count"], 1);
+    reader.publish("copies", "end");
+    let copies = [(); 2].map(|()| reader.message(TEST_TIMEOUT).unwrap().payload);
+    assert_eq!(copies, [r#"{"n":1}"#, "end"]);
 }

@@ -558,3 +558,21 @@ fn a_failing_sink_raises_an_alert_until_it_recovers() {
     define(&node, "sinks/lake", &sink("/mended"));
     alert(&node, "sinks-failing", "resolved");
 }
+
+#[test]
+fn a_filling_disk_fires_an_alert_while_the_node_still_works() {
+    let node = Node::with(&[("UMBEL__STORAGE__WARN_BELOW", "1000000GiB")]);
+    define(
+        &node,
+        "alert-rules/disks",
+        &json!({"type": "node", "for": "0s", "every": "1s"}),
+    );
+    let warning = "its disk is filling up";
+    assert!(
+        alert(&node, "disks", "firing")
+            .to_string()
+            .contains(warning)
+    );
+    assert!(ctl(&node, &["status"], 0).contains(warning));
+    assert_eq!(node.get("/api/v1/cluster/nodes")["items"][0]["state"], "up");
+}

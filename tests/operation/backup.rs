@@ -1,26 +1,30 @@
-//! Verifying a backup, and restoring one that has unfinished actions.
+//! Creating, verifying and restoring the backup of one node.
 
-use std::fs;
+use std::{
+    fs::{self, File},
+    net::TcpListener,
+    process::Command,
+};
 
 use serde_json::{Value, json};
-use umbel_tests::{ConfiguredNode, Outcome, Session, TEST_TIMEOUT, eventually, umbel};
+use umbel_tests::{ConfiguredNode, Outcome, Session, TEST_TIMEOUT, eventually, program, umbel};
 
-const CONFIG: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n\
+pub(super) const CONFIG: &str = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n\
                       [cluster]\nshards = 2\n";
 
-fn send(node: &ConfiguredNode, method: &str, path: &str, body: &Value) {
+pub(super) fn send(node: &ConfiguredNode, method: &str, path: &str, body: &Value) {
     let headers = [("content-type", "application/json")];
     let path = format!("/api/v1/{path}");
     let response = node.http(method, &path, &headers, body.to_string().as_bytes());
     assert!(response.status < 300, "{}", response.text());
 }
 
-fn get(node: &ConfiguredNode, path: &str) -> Value {
+pub(super) fn get(node: &ConfiguredNode, path: &str) -> Value {
     node.http("GET", &format!("/api/v1/{path}"), &[], b"")
         .json()
 }
 
-fn succeed(arguments: &[&str]) -> String {
+pub(super) fn succeed(arguments: &[&str]) -> String {
     let outcome = umbel(arguments);
     assert_eq!(outcome.code, Some(0), "{}", outcome.error);
     outcome.out
@@ -32,7 +36,7 @@ fn back_up(node: &ConfiguredNode) -> String {
     file
 }
 
-fn connect(node: &ConfiguredNode) -> Session {
+pub(super) fn connect(node: &ConfiguredNode) -> Session {
     let mut door = Session::new("door").durable(3600);
     assert_eq!(door.try_open(node.listener_address("mqtt")), Some(0));
     door.subscribe("$aws/commands/things/door/executions/+/request/#", 1);
@@ -132,4 +136,119 @@ fn a_restore_names_the_firmware_files_that_must_be_uploaded_again() {
         "door-2",
     ]);
     assert_eq!(node.http("GET", path.trim(), &[], b"").text(), "firmware");
+}
+
+#[test]
+fn an_encrypted_stream_restores_firmware_and_history_and_reports_the_gap() {
+    let mut node = ConfiguredNode::start(CONFIG, |_| {});
+    let folder = node.folder().to_owned();
+    let run = |line: &str| {
+        let mut command = Command::new(program("umbel"));
+        let input = File::open(folder.join("input")).unwrap();
+        command
+            .args(line.split(' '))
+            .current_dir(&folder)
+            .stdin(input)
+            .output()
+            .unwrap()
+    };
+    fs::write(folder.join("input"), "firmware").unwrap();
+    fs::write(folder.join("key"), "correct horse battery").unwrap();
+    let server = node.server();
+    run(&format!(
+        "ctl --server {server} artifact upload door-2 input --version 2"
+    ));
+    connect(&node).publish("umbel/devices/door/telemetry", r#"{"t":1}"#);
+    let history = "devices/door/history?metric=t&from=-1h";
+    eventually("the sample is stored", || {
+        get(&node, history)["points"].get(0).cloned()
+    });
+
+    let backup = run(&format!(
+        "backup --server {server} --out - --firmware --history --encrypt --passphrase-file key"
+    ));
+    assert!(backup.status.success(), "{backup:?}");
+    assert!(!String::from_utf8_lossy(&backup.stdout).contains("firmware"));
+    fs::write(folder.join("input"), backup.stdout).unwrap();
+    let rejected = run("backup --verify -").stderr;
+    assert!(String::from_utf8_lossy(&rejected).contains("add --passphrase-file"));
+
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
+    fs::remove_dir_all(folder.join("data")).unwrap();
+    let restored = run("restore --in - --config umbel.toml --passphrase-file key");
+    assert!(restored.status.success(), "{restored:?}");
+    node.start_again();
+    let url = succeed(&[
+        "ctl",
+        "--server",
+        &node.server(),
+        "artifact",
+        "url",
+        "door-2",
+    ]);
+    assert_eq!(node.http("GET", url.trim(), &[], b"").text(), "firmware");
+    let series = eventually("the history is loaded", || {
+        Some(get(&node, history)).filter(|series| series["missing_nodes"] == json!([]))
+    });
+    assert_eq!(series["points"].as_array().unwrap().len(), 1);
+    assert_eq!(series["lost_nodes"], json!([1]));
+    let earlier = get(&node, &format!("{history}&to=-30m"));
+    assert!(
+        earlier["points"].is_array() && earlier["lost_nodes"].is_null(),
+        "{earlier}"
+    );
+}
+
+#[test]
+fn a_drill_contacts_no_sink_channel_bucket_or_seed() {
+    let mut node = ConfiguredNode::start(CONFIG, |_| {});
+    let file = back_up(&node);
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
+    fs::remove_dir_all(node.folder().join("data")).unwrap();
+
+    let outside = TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = outside.local_addr().unwrap();
+    let config = node.folder().join("umbel.toml").display().to_string();
+    let s3 = format!(
+        "s3_endpoint = 'http://{at}'\ns3_bucket = 'b'\ns3_access_key = 'a'\ns3_secret_key_file = '{config}'"
+    );
+    let production = format!(
+        "bind = '127.0.0.1:0'\nseeds = ['{at}']\n[history]\narchive = true\n[media]\n{s3}\n[backup]\n{s3}\n"
+    );
+    fs::write(&config, fs::read_to_string(&config).unwrap() + &production).unwrap();
+    succeed(&["restore", "--in", &file, "--config", &config, "--drill"]);
+    node.start_again();
+
+    for (kind, name, spec) in [
+        (
+            "sink",
+            "bridge",
+            json!({"type": "mqtt", "url": format!("mqtt://{at}"), "out": [{"filter": "a"}]}),
+        ),
+        (
+            "channel",
+            "hook",
+            json!({"type": "webhook", "url": format!("http://{at}/")}),
+        ),
+        (
+            "channel",
+            "mail",
+            json!({"type": "email", "host": "127.0.0.1", "port": at.port(), "from": "a@example.com", "to": ["b@example.com"]}),
+        ),
+    ] {
+        send(
+            &node,
+            "PUT",
+            &format!("{kind}s/{name}"),
+            &json!({ "spec": spec }),
+        );
+        let tested = umbel(&["ctl", "--server", &node.server(), kind, "test", name]);
+        assert!(format!("{tested:?}").contains("--drill"), "{tested:?}");
+    }
+    let status = get(&node, "cluster/backup-status");
+    assert!(status["drill"] == true && status["schedule"].is_null());
+    outside.set_nonblocking(true).unwrap();
+    assert!(outside.accept().is_err());
 }

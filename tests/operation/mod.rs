@@ -10,6 +10,7 @@ mod acknowledged_reports;
 mod alerts;
 mod api;
 mod backup;
+mod backup_schedule;
 mod catalog;
 mod config;
 mod configurations;

@@ -9,6 +9,7 @@ const TLS_NODE_CONFIG: &str = r#"
 ca = "@/ca/ca.pem"
 certificate = "@/ca/server.pem"
 key = "@/ca/server.key"
+reload_interval = "0s"
 
 [[listener]]
 name = "own"
@@ -176,6 +177,44 @@ fn f34_the_expiry_metric_of_a_replaced_certificate_is_cleared() {
     assert_eq!(made.code, Some(0), "{}", made.error);
     reload(&node, "done");
     assert!(ends("mqtt.example") > 0.0 && ends("localhost").is_nan());
+}
+
+/// Kubernetes updates a Secret by replacing a symbolic link to its directory.
+#[test]
+fn f34_changed_files_are_loaded_without_a_signal() {
+    let publish = |folder: &Path, version: &str| {
+        std::os::unix::fs::symlink(version, folder.join("next")).unwrap();
+        fs::rename(folder.join("next"), folder.join("tls")).unwrap();
+    };
+    let config = TLS_NODE_CONFIG
+        .replace("@/ca/", "@/tls/")
+        .replace("0s", "100ms")
+        + "[api]\nbind = \"127.0.0.1:0\"\n[cluster]\nshards = 1\n";
+    let node = ConfiguredNode::start(&config, |folder| {
+        TestCa::create(folder);
+        publish(folder, "ca");
+    });
+    let path = |name: &str| node.folder().join(name);
+    fs::create_dir(path("new")).unwrap();
+    TestCa::create(&path("new"));
+    let server = format!("https://localhost:{}", node.listener_address("api").port());
+    let is_trusted = |ca: &str| {
+        let ca = path(ca).display().to_string();
+        let response = umbel(&["ctl", "--server", &server, "--ca", &ca, "status"]);
+        !response.error.contains("certificate")
+    };
+
+    fs::copy(path("new/ca/server.pem"), path("ca/server.pem")).unwrap();
+    eventually("the certificate without its key is rejected", || {
+        (reloads(&node, "failed") > 0.0).then_some(())
+    });
+    assert!(is_trusted("ca/ca.pem") && !is_trusted("new/ca/ca.pem"));
+
+    publish(node.folder(), "new/ca");
+    eventually("the files are loaded", || {
+        (reloads(&node, "done") > 0.0).then_some(())
+    });
+    assert!(is_trusted("new/ca/ca.pem"));
 }
 
 /// F34: truncated, empty or missing files, a mismatched key and an invalid configuration.

@@ -4,6 +4,7 @@
 
 use std::{
     collections::BTreeSet,
+    future::ready,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -20,14 +21,14 @@ use tokio::{
 use umbel_core::{
     controllers::{Frame, MissingKey, MissingMetadata, SensorTopic, Snapshot, decode},
     message::Message,
-    streams::{DecodeError, F2_SENSORS, NotStored},
+    streams::{DecodeError, F2_SENSORS, Report, SpoolFuture, SpoolRetry, join_spools},
 };
 
 use crate::{
     metrics::CONTROLLER_UNKNOWN,
     router::Inner,
     streams::{
-        receipt::Writes,
+        receipt::{Receipt, Writes},
         registry::{DropReason, RunningStream},
     },
 };
@@ -60,7 +61,7 @@ struct QueuedFrame {
     message: Message,
     bytes: usize,
     /// Set if the publisher waits.
-    decoded: Option<oneshot::Sender<Writes>>,
+    decoded: Option<oneshot::Sender<SpoolFuture>>,
 }
 
 impl FrameQueue {
@@ -92,23 +93,22 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
 }
 
 impl Inner {
-    /// Queues a frame, or counts it as dropped.
+    /// Queues a frame, or counts it as dropped. Returns its writes if the publisher waits.
     pub(crate) fn queue_frame(
-        &self,
+        self: &Arc<Self>,
         running: &RunningStream,
         topic: SensorTopic,
         message: &Message,
-        writes: &mut Writes,
-    ) {
+        is_awaited: bool,
+    ) -> Option<SpoolFuture> {
         let bytes = size_of::<QueuedFrame>() + message.topic.len() + message.payload.len();
         if !self.supports_streams() {
             running.meter.dropped(message, DropReason::OlderRelease);
-            return;
+            return None;
         }
         if self.frames.bytes.load(Relaxed) + bytes > BYTES_MAX {
             running.meter.dropped(message, DropReason::QueueFull);
-            // A write that is dropped fails, so the publisher gets no acknowledgment.
-            return drop(writes.add_history_write());
+            return is_awaited.then(|| Arc::clone(self).reject_frame(topic, message.clone()));
         }
         let (decoded, told) = oneshot::channel();
         let mut message = message.clone();
@@ -119,17 +119,33 @@ impl Inner {
             topic,
             message,
             bytes,
-            decoded: writes.is_awaited.then_some(decoded),
+            decoded: is_awaited.then_some(decoded),
         });
         self.frames.has_work.notify_one();
-        if writes.is_awaited {
-            writes.spooled.push(Box::pin(async move {
-                match timeout(DECODE_TIMEOUT, told).await {
-                    Ok(Ok(writes)) => writes.wait().await,
-                    Ok(Err(_)) | Err(_) => Err(NotStored),
+        is_awaited.then(|| wait_for_frame(told))
+    }
+
+    fn reject_frame(self: Arc<Self>, topic: SensorTopic, message: Message) -> SpoolFuture {
+        Box::pin(ready(Err(SpoolRetry::new(move || {
+            let running = self.fleet.common.streams.get(F2_SENSORS);
+            let stored =
+                running.and_then(|running| self.queue_frame(&running, topic, &message, true));
+            stored.unwrap_or_else(lost_frame)
+        }))))
+    }
+
+    fn wait_for_history(self: Arc<Self>, receipt: Receipt, reports: Vec<Report>) -> SpoolFuture {
+        Box::pin(async move {
+            if receipt.wait_with_timeout().await.is_ok() {
+                return Ok(());
+            }
+            Err(SpoolRetry::new(move || {
+                if let Some(mut writes) = Writes::for_retry(&receipt) {
+                    self.enqueue_all(reports.clone(), true, &mut writes);
                 }
-            }));
-        }
+                self.wait_for_history(receipt, reports)
+            }))
+        })
     }
 
     /// Returns the frames whose metadata was unavailable.
@@ -184,15 +200,37 @@ impl Inner {
         held
     }
 
-    fn finish_frame(&self, running: &RunningStream, one: QueuedFrame, frame: Frame) {
+    fn finish_frame(self: &Arc<Self>, running: &RunningStream, one: QueuedFrame, frame: Frame) {
         if let Some(DecodeError::Metadata { label, .. }) = &frame.decoded.error {
             counter!(CONTROLLER_UNKNOWN, "what" => *label).increment(1);
         }
         let (ids, mut writes) = (frame.ids.as_ref(), Writes::new(one.decoded.is_some()));
+        let reports = writes.is_awaited.then(|| frame.decoded.reports.clone());
         self.dispatch_decoded(running, &one.message, frame.decoded, ids, &mut writes);
         self.frames.bytes.fetch_sub(one.bytes, Relaxed);
+
+        if let Some((receipt, reports)) = writes.history.zip(reports) {
+            writes
+                .spooled
+                .push(Arc::clone(self).wait_for_history(receipt, reports));
+        }
         if let Some(decoded) = one.decoded {
-            drop(decoded.send(writes));
+            drop(decoded.send(join_spools(writes.spooled)));
         }
     }
+}
+
+fn wait_for_frame(mut decoded: oneshot::Receiver<SpoolFuture>) -> SpoolFuture {
+    Box::pin(async move {
+        match timeout(DECODE_TIMEOUT, &mut decoded).await {
+            Ok(Ok(writes)) => writes.await,
+            Ok(Err(_dropped)) => lost_frame().await,
+            Err(_elapsed) => Err(SpoolRetry::new(|| wait_for_frame(decoded))),
+        }
+    })
+}
+
+/// Fails at every retry, so that the publisher sends the frame again.
+fn lost_frame() -> SpoolFuture {
+    Box::pin(ready(Err(SpoolRetry::new(lost_frame))))
 }

@@ -2,13 +2,13 @@
 //! expiry, so that every write can also delete some expired values.
 
 use serde::{Deserialize, Serialize};
-use umbel_core::time::Timestamp;
+use umbel_core::{ids::ShardId, time::Timestamp};
 use umbel_storage::{
-    codec,
+    Ledger, codec,
     table::{Table, Write},
 };
 
-use super::rpc::SwapValue;
+use super::{client::KvStore, rpc::SwapValue};
 use crate::{model::Refused, records::Rows, shard::Shard};
 
 /// Format of a row.
@@ -53,6 +53,20 @@ pub(super) async fn swap(shard: &Shard, request: SwapValue) -> Result<Option<Str
     writes.extend(rows(&key, &value, until)?);
     guard.commit(writes).await?;
     Ok(Some(value))
+}
+
+impl KvStore {
+    /// Builds the writes that change a permanent value while no fleet runs. They belong to the shard
+    /// of `key`.
+    pub fn update_offline(
+        ledger: &dyn Ledger,
+        key: &str,
+        update: impl FnOnce(Option<String>) -> String,
+    ) -> Result<[Write; 2], Refused> {
+        let shard = ShardId::for_key(key, ledger.shards());
+        let stored = read(Rows::new(ledger, shard), key)?;
+        rows(key, &update(stored.map(|row| row.value)), Self::FOREVER)
+    }
 }
 
 fn read(rows: Rows<'_>, key: &str) -> Result<Option<Row>, Refused> {

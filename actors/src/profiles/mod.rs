@@ -85,7 +85,7 @@ impl FleetRouter {
         };
         tapped.is_taken = true;
         let decoded = std::mem::take(&mut meant.decoded);
-        let device = decoded.device.clone();
+        let device = decoded.device.clone().filter(|_| !tapped.writes.is_retry());
         let streams = common.streams.all();
         if let Some(running) = streams
             .iter()

@@ -10,13 +10,13 @@ use umbel_core::{
     ids::{DeviceId, NodeId},
     message::{Message, Qos},
     streams::{
-        Author, Decoded, F2_SENSORS, Latest, RowIds, SinkPort, Status, StreamOutput,
+        Author, Decoded, F2_SENSORS, Latest, Report, RowIds, SinkPort, Status, StreamOutput,
         parse_basic_ingest,
     },
 };
 
 use super::{
-    receipt::Writes,
+    receipt::{Receipt, Writes},
     registry::RunningStream,
     rpc::{ForwardReports, GetLatestValues, GetStreamStatuses},
 };
@@ -60,11 +60,22 @@ impl FleetRouter {
     /// Passes a message that enters the cluster on this node to streams and sinks. An unmatched
     /// message costs one comparison per stream topic.
     pub fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
-        let inner = &self.0;
         // A will or a message of the cluster has no publisher that could send it again.
         let is_awaited = message.qos > Qos::AtMostOnce && !matches!(author, Author::Unverified);
+        self.tap_into(message, author, Writes::new(is_awaited))
+    }
+
+    /// Queues the reports of a message again whose history write has failed. They complete the same receipt.
+    pub fn retry_history(&self, message: &Message, author: Author<'_>, receipt: &Receipt) {
+        if let Some(writes) = Writes::for_retry(receipt) {
+            self.tap_into(message, author, writes);
+        }
+    }
+
+    fn tap_into(&self, message: &Message, author: Author<'_>, writes: Writes) -> TapOutcome {
+        let inner = &self.0;
         let mut tapped = TapOutcome {
-            writes: Writes::new(is_awaited),
+            writes,
             ..TapOutcome::default()
         };
         let streams = inner.fleet.common.streams.all();
@@ -75,12 +86,17 @@ impl FleetRouter {
             }
         }
         self.interpret(message, author, &mut tapped);
+        if tapped.writes.is_retry() {
+            return tapped;
+        }
+
         if let Some(topic) = SensorTopic::parse(&message.topic)
             && let Some(running) = streams.iter().find(|one| *one.stream.name == *F2_SENSORS)
             && !running.stream.is_disabled
         {
             tapped.is_taken = true;
-            inner.queue_frame(running, topic, message, &mut tapped.writes);
+            let stored = inner.queue_frame(running, topic, message, tapped.writes.is_awaited);
+            tapped.writes.spooled.extend(stored);
         }
         if let Some((rule, _)) = parse_basic_ingest(&message.topic) {
             tapped.is_consumed = streams.iter().any(|one| one.stream.is_rule(rule));
@@ -159,6 +175,11 @@ impl Inner {
         ids: Option<&RowIds>,
         writes: &mut Writes,
     ) {
+        let is_for_history = running.stream.keeps_history;
+        if writes.is_retry() {
+            return self.enqueue_all(decoded.reports, is_for_history, writes);
+        }
+
         running.meter.record_message(message, &decoded);
         let offer = StreamOutput {
             stream: &running.stream.name,
@@ -170,10 +191,20 @@ impl Inner {
         };
         let spooled = self.sinks.get().and_then(|sinks| sinks.offer(offer));
         writes.spooled.extend(spooled);
-        let is_for_history = running.stream.keeps_history;
-        for report in decoded.reports {
-            let write = is_for_history.then(|| writes.add_history_write());
-            self.enqueue(report, is_for_history, write.flatten());
+        self.enqueue_all(decoded.reports, is_for_history, writes);
+    }
+
+    pub(crate) fn enqueue_all(
+        &self,
+        reports: Vec<Report>,
+        is_for_history: bool,
+        writes: &mut Writes,
+    ) {
+        for report in reports {
+            let write = is_for_history.then(|| writes.add_history_write()).flatten();
+            if write.is_some() || !writes.is_retry() {
+                self.enqueue(report, is_for_history, write);
+            }
         }
     }
 

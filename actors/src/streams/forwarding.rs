@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
     task::JoinSet,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout},
 };
 use umbel_core::{
     ids::{NodeId, ShardId},
@@ -54,7 +54,7 @@ const AWAITED_LINGER: Duration = Duration::from_millis(10);
 /// A pause of this length in the arrivals ends that delay.
 const ARRIVAL_GAP: Duration = Duration::from_millis(1);
 /// Time after which a waiting publisher gets an error. It covers a failover. The report stays queued.
-const STORE_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Capacity for waiters that an idle queue keeps.
 const WAITERS_KEPT: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -90,11 +90,24 @@ struct ShardQueue {
 struct Waiter {
     /// Number of reports that were queued before it.
     position: usize,
-    deadline: Instant,
+    /// `None` after it has passed. The waiter stays, so that a retry need not queue the report again.
+    deadline: Option<Instant>,
     write: PendingWrite,
 }
 
 impl ShardQueue {
+    fn expire_waiters(&mut self, now: Instant) {
+        let first = self.waiters.partition_point(|one| one.deadline.is_none());
+        for late in self
+            .waiters
+            .range_mut(first..)
+            .take_while(|one| one.deadline <= Some(now))
+        {
+            late.deadline = None;
+            late.write.mark_overdue();
+        }
+    }
+
     fn is_batch_awaited(&self) -> bool {
         let first = self.waiters.front();
         first.is_some_and(|first| first.position < self.dequeued)
@@ -268,7 +281,7 @@ impl Inner {
         if let Some(write) = write {
             let waiter = Waiter {
                 position: lane.dequeued + lane.waiting.len(),
-                deadline: Instant::now() + STORE_TIMEOUT,
+                deadline: Some(Instant::now() + STORE_TIMEOUT),
                 write,
             };
             lane.waiters.push_back(waiter);
@@ -327,9 +340,7 @@ impl Inner {
         if !lane.has_work() {
             return None;
         }
-        while let Some(late) = lane.waiters.pop_front_if(|one| one.deadline <= now) {
-            late.write.complete(Err(NotStored));
-        }
+        lane.expire_waiters(now);
         lane.is_under_way = true;
         if let Some(again) = lane.again.take() {
             return Some((again, lane.batch_bytes, lane.is_batch_awaited()));
@@ -408,13 +419,29 @@ impl Inner {
             self.reports.retry_batch(batch);
         }
         let deadline = Instant::now() + STORE_TIMEOUT;
-        for (shard, receipt) in ingested.accepted {
-            let stored = match receipt.result() {
-                Some(stored) => Ok(stored),
-                None => timeout_at(deadline, receipt.wait()).await,
-            };
-            self.reports
-                .complete_batch(shard, stored.unwrap_or(Err(NotStored)));
+        let mut unfinished = ingested.accepted;
+        while let Some((_, first)) = unfinished.first() {
+            if first.result().is_none() {
+                let _result = timeout(RETRY_DELAY, first.wait()).await;
+            }
+
+            let now = Instant::now();
+            unfinished.retain(|(id, receipt)| {
+                // A stalled disk still writes the batch, so it fails only if it blocks the next owner.
+                let has_moved = || {
+                    self.fleet
+                        .shard_by_id(*id)
+                        .is_none_or(|shard| shard.term().is_err())
+                };
+                let result = receipt
+                    .result()
+                    .or_else(|| (now >= deadline && has_moved()).then_some(Err(NotStored)));
+                match result {
+                    Some(result) => self.reports.complete_batch(*id, result),
+                    None => self.reports.shard_queue(*id).lock().expire_waiters(now),
+                }
+                result.is_none()
+            });
         }
     }
 }

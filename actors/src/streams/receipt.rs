@@ -10,7 +10,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::time::timeout;
 use umbel_core::streams::{NotStored, SpoolFuture};
+
+use super::forwarding::STORE_TIMEOUT;
 
 /// The writes of one message to spools and history.
 #[derive(Default)]
@@ -19,6 +22,10 @@ pub struct Writes {
     /// Set if the publisher waits, and the message has reports for history.
     pub history: Option<Receipt>,
     pub(crate) is_awaited: bool,
+    /// The number of history writes so far.
+    count: usize,
+    /// Set for a retry, which repeats only the history writes with these numbers.
+    failed: Option<Vec<usize>>,
 }
 
 impl Writes {
@@ -29,16 +36,39 @@ impl Writes {
         }
     }
 
-    /// Adds a history write, if the publisher waits.
+    /// Prepares a retry. Returns `None` if the unfinished writes are only slow.
+    pub(crate) fn for_retry(receipt: &Receipt) -> Option<Self> {
+        let failed = receipt.take_failed();
+        (!failed.is_empty()).then(|| Self {
+            history: Some(receipt.clone()),
+            failed: Some(failed),
+            ..Self::new(true)
+        })
+    }
+
+    pub(crate) const fn is_retry(&self) -> bool {
+        self.failed.is_some()
+    }
+
+    /// Adds a history write, if the publisher waits. A retry adds only those that failed.
     pub(crate) fn add_history_write(&mut self) -> Option<PendingWrite> {
-        self.is_awaited
-            .then(|| self.history.get_or_insert_default().add())
+        let number = self.count;
+        self.count += 1;
+        let is_needed = self
+            .failed
+            .as_ref()
+            .is_none_or(|failed| failed.contains(&number));
+        (self.is_awaited && is_needed).then(|| {
+            let mut write = self.history.get_or_insert_default().add();
+            write.number = number;
+            write
+        })
     }
 
     /// Waits for all writes. Each has its own timeout.
     pub async fn wait(self) -> Result<(), NotStored> {
         for spooled in self.spooled {
-            spooled.await?;
+            spooled.await.map_err(|_retry| NotStored)?;
         }
         match self.history {
             Some(receipt) => receipt.wait().await,
@@ -54,16 +84,19 @@ pub struct Receipt(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     pending: usize,
-    has_failed: bool,
+    /// The numbers of the failed writes.
+    failed: Vec<usize>,
+    /// A pending write has timed out. It stays queued.
+    is_overdue: bool,
     wakers: Vec<Waker>,
 }
 
 impl State {
     const fn result(&self) -> Option<Result<(), NotStored>> {
-        match (self.has_failed, self.pending) {
-            (true, _) => Some(Err(NotStored)),
-            (false, 0) => Some(Ok(())),
-            (false, _) => None,
+        match (self.failed.is_empty(), self.pending) {
+            (true, 0) => Some(Ok(())),
+            (true, _) if !self.is_overdue => None,
+            _ => Some(Err(NotStored)),
         }
     }
 }
@@ -73,8 +106,22 @@ impl Receipt {
         self.0.lock().pending += 1;
         PendingWrite {
             state: Arc::clone(&self.0),
+            number: 0,
             is_stored: false,
         }
+    }
+
+    fn take_failed(&self) -> Vec<usize> {
+        let mut state = self.0.lock();
+        state.is_overdue = false;
+        std::mem::take(&mut state.failed)
+    }
+
+    /// Waits after a retry. The queue reports the timeout of a write only once.
+    pub async fn wait_with_timeout(&self) -> Result<(), NotStored> {
+        timeout(STORE_TIMEOUT, self.wait())
+            .await
+            .unwrap_or(Err(NotStored))
     }
 
     /// Returns the result, once all writes have succeeded or one has failed.
@@ -101,10 +148,19 @@ impl Receipt {
 /// One write of a [`Receipt`]. Dropping it fails the receipt, so no path acknowledges by mistake.
 pub(crate) struct PendingWrite {
     state: Arc<Mutex<State>>,
+    number: usize,
     is_stored: bool,
 }
 
 impl PendingWrite {
+    pub(crate) fn mark_overdue(&self) {
+        let mut state = self.state.lock();
+        state.is_overdue = true;
+        let wakers = std::mem::take(&mut state.wakers);
+        drop(state);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
     pub(crate) fn complete(mut self, result: Result<(), NotStored>) {
         self.is_stored = result.is_ok();
     }
@@ -114,7 +170,9 @@ impl Drop for PendingWrite {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         state.pending -= 1;
-        state.has_failed |= !self.is_stored;
+        if !self.is_stored {
+            state.failed.push(self.number);
+        }
         if state.result().is_some() {
             let wakers = std::mem::take(&mut state.wakers);
             drop(state);

@@ -382,3 +382,30 @@ fn store_and_hand_over_encoding_is_stable() {
     });
     assert_eq!(hex(&hand_over), "0403010164010161000000000000f03f04050106");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_waits_for_a_queued_report_and_repeats_a_failed_one() {
+    let net = TestCluster::new(2).await;
+    let history = History::attach(&net, 2);
+    let topic = "umbel/devices/d/telemetry".to_owned();
+    let message = Message::from_cluster(
+        topic,
+        r#"{"n":1}"#.into(),
+        Qos::AtLeastOnce,
+        net.clock.wall(),
+    );
+    net.set_owner(shard("d"), None);
+    let receipt = report_acknowledged(&net, 1);
+    assert_eq!(receipt.wait().await, Err(NotStored));
+    net.set_owner(shard("d"), Some(2));
+
+    for (writes, result) in [(1, Err(NotStored)), (2, Ok(()))] {
+        net.router(1)
+            .retry_history(&message, Author::Trusted, &receipt);
+        history.values(writes).await;
+        let on_stored = history.1.lock().pop().expect("the owner waits");
+        on_stored(result);
+        assert_eq!(receipt.wait().await, result);
+        assert_eq!(history.0.lock().len(), writes);
+    }
+}

@@ -168,6 +168,7 @@ impl FaultInjector {
             Kind::PowerCut
             | Kind::FullDisks
             | Kind::RollingRestart
+            | Kind::ReplaceVolumes
             | Kind::CrashPoint
             | Kind::MildNetwork
             | Kind::BadNetwork
@@ -198,6 +199,7 @@ impl FaultInjector {
                 self.nodes.restart(other)?;
             },
             Kind::RollingRestart => self.nodes.restart_all(self.heals_within).await?,
+            Kind::ReplaceVolumes => self.nodes.replace_volumes(self.heals_within).await?,
             Kind::Upgrade => self.nodes.upgrade(step.draw)?,
             Kind::ReplaceNode => self.nodes.replace(owner, self.heals_within).await?,
             Kind::LoseNode => self.nodes.lose(owner, self.heals_within).await?,

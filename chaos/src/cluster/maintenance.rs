@@ -8,8 +8,10 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use umbel_testbed::http;
 
 use super::nodes::Nodes;
+use crate::site::NodeHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REMOVED_EXIT_CODE: i32 = 3;
@@ -64,6 +66,33 @@ impl Nodes {
         self.change("POST", &path, &json!({ "force": true }), within)
             .await?;
         self.join(n).await
+    }
+
+    /// Replaces each node's disk as soon as a disruption budget of one pod would allow it.
+    pub(super) async fn replace_volumes(&mut self, within: Duration) -> Result<()> {
+        for n in self.indices() {
+            retry(within, async || self.ensure_all_ready().await).await?;
+            self.take(n)?.kill()?;
+            fs::remove_dir_all(self.data_dir(n))?;
+            self.start_new_node(n).await?;
+        }
+        retry(within, async || self.ensure_all_ready().await).await
+    }
+
+    async fn ensure_all_ready(&self) -> Result<()> {
+        for node in self.sites.iter().filter_map(NodeHandle::live) {
+            let server = node.endpoints.http;
+            let response = node
+                .run(async move { http::get(server, "/readyz?verbose").await })
+                .await??;
+            ensure!(
+                response.status == 200,
+                "node {} is not ready: {}",
+                node.node,
+                response.json()
+            );
+        }
+        Ok(())
     }
 
     /// Repeats an idempotent request until it succeeds.

@@ -132,7 +132,7 @@ impl Nodes {
         self.start_new_node(n).await
     }
 
-    async fn start_new_node(&mut self, n: usize) -> Result<()> {
+    pub(super) async fn start_new_node(&mut self, n: usize) -> Result<()> {
         self.start_node(n)?;
         let cluster = self.get_json(n, "/api/v1/cluster").await?;
         let id = cluster.get("me").and_then(Value::as_u64);

@@ -76,7 +76,21 @@ impl Plan<'_> {
         };
         let old = self.upgrade_from.filter(|_| n < self.nodes);
         let program = old.unwrap_or(self.umbel);
-        let launcher = Launcher::new(program, &folder, &(config.config() + EXTRA_CONFIG))?;
+        let bootstrap = if self.has(|kind| *kind == Kind::ReplaceVolumes) {
+            let file = folder.join("bootstrap-secret");
+            fs::write(&file, "0123456789abcdef".repeat(2))?;
+            format!(
+                "bootstrap_secret_file = '{}'\nnode_name = 'node-{n}'\n",
+                file.display()
+            )
+        } else {
+            String::new()
+        };
+        let launcher = Launcher::new(
+            program,
+            &folder,
+            &(config.config() + &bootstrap + EXTRA_CONFIG),
+        )?;
         Ok(NodeResources {
             launcher: launcher.in_namespace(namespace).environment(environment),
             disk,

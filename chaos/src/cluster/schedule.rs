@@ -52,6 +52,8 @@ pub(crate) enum Kind {
     ReplaceNode,
     /// Kill a shard owner and delete its data. Then remove it by force and add a node.
     LoseNode,
+    /// Kill each node in turn and restart it with an empty disk. Wait only for the readiness probes of the Helm chart.
+    ReplaceVolumes,
     /// Restart the node with the index `draw` with the new binary. `--upgrade-from` schedules it.
     #[value(skip)]
     Upgrade,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use foca::{AccumulatingRuntime, Foca, NoCustomBroadcast, OwnedNotification, Timer};
-use umbel_core::ids::NodeId;
+use umbel_core::{ids::NodeId, placement::Link};
 
 use super::{
     Member,
@@ -19,6 +19,7 @@ use super::{
     keys::Keys,
     rng::SplitMix64,
     settings::Settings,
+    suspects::{LIFETIME_SECONDS, SuspectLinks},
     wire::{self, Content, Wire},
 };
 
@@ -30,6 +31,8 @@ const HELLO_INTERVAL: Duration = Duration::from_secs(1);
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Addresses greeted at a time.
 const GREETED_MAX: usize = 32;
+/// Members that get the suspected links in each [`HELLO_INTERVAL`].
+const FAN_OUT: usize = 3;
 
 /// Output for the I/O driver.
 #[derive(Debug, Default)]
@@ -62,6 +65,11 @@ pub(super) struct Core {
     /// address.
     known_at: BTreeMap<SocketAddr, NodeId>,
     effects: Effects,
+    /// The peers to which this node has no link.
+    unreachable: BTreeSet<NodeId>,
+    suspects: SuspectLinks,
+    /// Round-robin cursor over the members that get the suspected links.
+    next_member: usize,
 }
 
 impl Core {
@@ -91,6 +99,9 @@ impl Core {
             places: BTreeSet::new(),
             known_at: BTreeMap::new(),
             effects: Effects::default(),
+            unreachable: BTreeSet::new(),
+            suspects: SuspectLinks::default(),
+            next_member: usize::try_from(seed % 1024).unwrap_or_default(),
         })
     }
 
@@ -98,6 +109,14 @@ impl Core {
         self.known_at.retain(|place, _| places.contains(place));
         self.places = places;
         self.greet_at = self.now;
+    }
+
+    pub(super) fn set_unreachable(&mut self, peers: BTreeSet<NodeId>) {
+        self.unreachable = peers;
+    }
+
+    pub(super) fn suspect_links(&self) -> BTreeSet<Link> {
+        self.suspects.links()
     }
 
     /// Slows probes, suspicion and gossip by this factor. See [`crate::LocalHealth`].
@@ -160,6 +179,11 @@ impl Core {
                 }
                 self.handle_hello(from, other, answer);
             },
+            Content::Suspects(links) => {
+                for (link, seconds) in links {
+                    self.suspects.insert(link, seconds, now);
+                }
+            },
             Content::Member { boot: mine, .. } if mine != self.foca.identity().boot.0 => {
                 return Err(PacketError::Stale);
             },
@@ -200,6 +224,7 @@ impl Core {
         if now >= self.greet_at {
             self.greet_at = now + HELLO_INTERVAL;
             self.greet();
+            self.spread_suspects();
         }
     }
 
@@ -226,6 +251,30 @@ impl Core {
         let mut members: Vec<_> = state.map(Member::from_foca).collect();
         members.sort_by_key(|member| member.node);
         members
+    }
+
+    fn spread_suspects(&mut self) {
+        let me = self.foca.identity().node;
+        let mut addresses = Vec::new();
+        // Members that are down are not listed, so a dead node has no suspected links.
+        for member in self.foca.iter_members().map(foca::Member::id) {
+            addresses.push(member.gossip);
+            if self.unreachable.contains(&member.node) {
+                self.suspects
+                    .insert(Link::new(me, member.node), LIFETIME_SECONDS, self.now);
+            }
+        }
+        let reports = self.suspects.expire(self.now);
+        if reports.is_empty() || addresses.is_empty() {
+            return;
+        }
+
+        self.next_member = (self.next_member + FAN_OUT) % addresses.len();
+        addresses.rotate_left(self.next_member);
+        let content = Content::Suspects(reports);
+        for address in addresses.into_iter().take(FAN_OUT) {
+            self.send(address, &content);
+        }
     }
 
     /// Sends a hello to contact addresses without a live member.

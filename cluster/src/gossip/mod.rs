@@ -1,8 +1,8 @@
 //! Gossip membership: foca (SWIM) over one UDP socket, with encrypted packets.
 //!
 //! Gossip provides only hints and never changes ownership. Links detect a broken connection first.
-//! Gossip confirms that a node is gone, spreads address changes and discovers peers at startup. It
-//! cannot detect a one-way partition.
+//! Gossip tells a dead node from a cut link, and spreads the [`suspects`] for direct checks. It also
+//! spreads address changes and discovers peers at startup.
 //!
 //! [`core`] is the sans-I/O state machine, and [`task`] drives it.
 
@@ -16,6 +16,7 @@ pub mod metrics;
 mod replay;
 mod rng;
 mod settings;
+mod suspects;
 mod task;
 mod wire;
 
@@ -28,7 +29,7 @@ use tokio::{
     task::JoinHandle,
     time::timeout,
 };
-use umbel_core::{ids::NodeId, supervision::critical};
+use umbel_core::{ids::NodeId, placement::Link, supervision::critical};
 use umbel_storage::nodes::Boot;
 
 pub use self::{
@@ -114,6 +115,7 @@ enum GossipCommand {
         link: SocketAddr,
         gossip: SocketAddr,
     },
+    Unreachable(BTreeSet<NodeId>),
     Leave,
 }
 
@@ -121,6 +123,7 @@ enum GossipCommand {
 pub struct Gossip {
     orders: mpsc::Sender<GossipCommand>,
     members: watch::Receiver<Vec<Member>>,
+    suspects: watch::Receiver<BTreeSet<Link>>,
     local: SocketAddr,
     task: JoinHandle<()>,
 }
@@ -148,6 +151,7 @@ impl Gossip {
         )?;
         let (orders, ordered) = mpsc::channel(COMMANDS_MAX);
         let (shown, members) = watch::channel(Vec::new());
+        let (suspects_sender, suspects) = watch::channel(BTreeSet::new());
         let task = tokio::spawn(critical(
             "gossip",
             task::run(task::GossipDriver::new(
@@ -156,11 +160,13 @@ impl Gossip {
                 config.seeds,
                 ordered,
                 shown,
+                suspects_sender,
             )),
         ));
         Ok(Self {
             orders,
             members,
+            suspects,
             local,
             task,
         })
@@ -173,6 +179,16 @@ impl Gossip {
     /// Watches all known peers, ordered by ID. Updates when one joins, leaves or changes address.
     pub fn members(&self) -> watch::Receiver<Vec<Member>> {
         self.members.clone()
+    }
+
+    /// Watches the links that any node reports as broken while its peer seems to be alive.
+    pub fn suspect_links(&self) -> watch::Receiver<BTreeSet<Link>> {
+        self.suspects.clone()
+    }
+
+    /// Sets the peers to which this node has no link.
+    pub async fn set_unreachable(&self, peers: BTreeSet<NodeId>) {
+        self.send_command(GossipCommand::Unreachable(peers)).await;
     }
 
     /// Replaces the encryption keys.

@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tracing::{debug, info, warn};
-use umbel_core::supervision::critical;
+use umbel_core::{placement::Link, supervision::critical};
 
 use super::{GossipCommand, Member, core::Core, event::MembershipEvent, metrics::Meters};
 use crate::{LocalHealth, clock::BootInstant, local_health::STALL};
@@ -31,6 +31,7 @@ pub(super) struct GossipDriver {
     seeds: Vec<String>,
     orders: mpsc::Receiver<GossipCommand>,
     shown: watch::Sender<Vec<Member>>,
+    suspects: watch::Sender<BTreeSet<Link>>,
     meters: Meters,
     began: Instant,
     /// Addresses of the map.
@@ -44,6 +45,7 @@ impl GossipDriver {
         seeds: Vec<String>,
         orders: mpsc::Receiver<GossipCommand>,
         shown: watch::Sender<Vec<Member>>,
+        suspects: watch::Sender<BTreeSet<Link>>,
     ) -> Self {
         Self {
             socket,
@@ -51,6 +53,7 @@ impl GossipDriver {
             seeds,
             orders,
             shown,
+            suspects,
             meters: Meters::new(),
             began: Instant::now(),
             places: BTreeSet::new(),
@@ -70,6 +73,10 @@ impl GossipDriver {
                 // The network may be gone for a moment; the protocol is made for lost packets.
                 Err(error) => debug!(%to, %error, "gossip packet not sent"),
             }
+        }
+        let suspects = self.core.suspect_links();
+        if *self.suspects.borrow() != suspects {
+            self.suspects.send_replace(suspects);
         }
         if effects.noticed.is_empty() {
             return;
@@ -164,6 +171,7 @@ pub(super) async fn run(mut shell: GossipDriver) {
                     shell.resolved(&seeds);
                 },
                 Some(GossipCommand::Moved { link, gossip }) => shell.core.moved(link, gossip),
+                Some(GossipCommand::Unreachable(peers)) => shell.core.set_unreachable(peers),
                 Some(GossipCommand::Leave) => {
                     shell.core.leave();
                     shell.apply_effects().await;

@@ -6,6 +6,7 @@ mod process;
 use std::{collections::BTreeSet, time::Duration};
 
 use net::{Net, address};
+use umbel_core::{ids::NodeId, placement::Link};
 
 use super::{encryption::PacketError, event::MembershipEvent};
 
@@ -257,4 +258,23 @@ fn a_packet_of_another_cluster_has_its_own_reject_reason() {
     assert_eq!(net.inject(0, &packet), Err(PacketError::Cluster));
     let address = address(0);
     assert_eq!(address.port(), 7000);
+}
+
+#[test]
+fn all_nodes_suspect_a_cut_link_but_no_link_to_a_dead_node() {
+    let mut net = Net::formed(5, 1);
+    net.cut(0, 1);
+    net.crash(4);
+    net.core(0).set_unreachable([2, 5].map(NodeId).into());
+    net.run(SECOND * 25);
+    for n in 0..4 {
+        assert_eq!(
+            net.core(n).suspect_links(),
+            [Link::new(NodeId(1), NodeId(2))].into()
+        );
+    }
+
+    net.core(0).set_unreachable(BTreeSet::new());
+    net.run(SECOND * 12);
+    assert!((0..4).all(|n| net.core(n).suspect_links().is_empty()));
 }

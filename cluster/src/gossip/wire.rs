@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut};
 use foca::{Header, Member, Message, ProbeNumber, State};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
+use umbel_core::placement::Link;
 
 use super::identity::{Identity, ZONE_BYTES_MAX};
 
@@ -41,6 +42,8 @@ pub(super) enum Content {
         /// Requests a hello in response.
         answer: bool,
     },
+    /// Suspected links, each with its remaining lifetime in seconds. Since 0.4.0.
+    Suspects(Vec<(Link, u8)>),
 }
 
 #[derive(Serialize, Deserialize)]

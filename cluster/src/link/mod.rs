@@ -131,6 +131,16 @@ pub trait Transport: Send + Sync + 'static {
     fn inbound_connects(&self, _from: NodeId) -> u64 {
         0
     }
+    /// Whether the control lane to a peer is up, if the transport has lanes. The other lanes
+    /// connect on the runtime of the clients, so overload alone can keep them down.
+    fn has_control_lane(&self, _peer: NodeId) -> bool {
+        false
+    }
+    /// Whether the peer announced its shutdown, or closed its link and now refuses connections.
+    /// A firewall can reset a connection, but does not close it.
+    fn has_stopped(&self, _peer: NodeId) -> bool {
+        false
+    }
     /// Enables fast failure detection for all peers. Otherwise it applies only to peers that this
     /// node sends requests to, and other failures are detected a few seconds later.
     fn set_fast_failure_detection(&self, _is_needed: bool) {}

@@ -140,7 +140,9 @@ impl Inner {
             | MetaResponse::Revoked(_)
             | MetaResponse::Failed(_) => Attempt::Answered(answer),
             MetaResponse::NotLeader(leader) => Attempt::Redirect(leader),
-            MetaResponse::Unknown | MetaResponse::Observed(_) => Attempt::Unknown,
+            MetaResponse::Unknown | MetaResponse::Observed(_) | MetaResponse::Survey(_) => {
+                Attempt::Unknown
+            },
         }
     }
 
@@ -153,7 +155,7 @@ impl Inner {
             | MetaRequest::Uses(_)
             | MetaRequest::Seal => self.catalog.handle_request(ask).await,
             MetaRequest::Revoke(orders) => self.revocations.decide(orders.clone()).await,
-            MetaRequest::Observe | MetaRequest::Order { .. } => {
+            MetaRequest::Observe | MetaRequest::Survey | MetaRequest::Order { .. } => {
                 MetaResponse::Failed("no decision".to_owned())
             },
         }

@@ -100,6 +100,8 @@ pub(super) async fn drive(inner: Arc<Inner>) {
             record(0, 0, 0);
             continue;
         };
+        // A new leader must not repeat the steps of a repair that has finished.
+        inner.refresh();
         let map = inner.view.map();
         if map.identity.is_none() {
             continue;
@@ -177,8 +179,16 @@ impl Orders {
 }
 
 async fn send_order(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence, order: Order) {
+    if order == Order::Retire && !inner.may_erase(shard).await {
+        return;
+    }
     let kind = order.kind();
     tracing::debug!(%shard, node = to.0, kind, "sending an order");
+    let confirmation = if let Order::Rebuild { term } = order {
+        Some(Command::Rebuilt { shard, term })
+    } else {
+        None
+    };
     let answer = if to == inner.me {
         Ok(inner.execute_order(fence, shard, order).await)
     } else {
@@ -190,7 +200,12 @@ async fn send_order(inner: &Arc<Inner>, to: NodeId, shard: ShardId, fence: Fence
         inner.call(to, &ask, ORDER_TIMEOUT).await
     };
     let outcome = match answer {
-        Ok(MetaResponse::Done) => "done",
+        Ok(MetaResponse::Done) => {
+            if let Some(command) = confirmation {
+                decide(inner, command).await;
+            }
+            "done"
+        },
         Ok(MetaResponse::Failed(why)) => {
             tracing::debug!(%shard, node = to.0, kind, %why, "an order failed");
             "failed"
@@ -237,6 +252,10 @@ async fn execute_step(
         },
         Step::Retire { node, shard } => {
             orders.dispatch(inner, node, shard, fence(&shard), Order::Retire);
+        },
+        Step::Rebuild { shard, rebuild } => {
+            let order = Order::Rebuild { term: rebuild.term };
+            orders.dispatch(inner, rebuild.source, shard, fence(&shard), order);
         },
         Step::Change {
             leader,
@@ -298,7 +317,10 @@ pub(super) async fn observe(
     }
     let now = Instant::now();
     let unfit = unfit(&held);
-    let mut observed = Observed::default();
+    let mut observed = Observed {
+        cut_links: inner.links.status.borrow().cuts_for_placement(map),
+        ..Observed::default()
+    };
     for node in members {
         let (up, holding) = (up(node), held.get(&node));
         let seen = ObservedNode {
@@ -375,6 +397,7 @@ impl Order {
         match self {
             Self::Host => "host",
             Self::Retire => "retire",
+            Self::Rebuild { .. } => "rebuild",
             Self::Change { .. } => "change",
             Self::Transfer { .. } => "transfer",
         }
@@ -431,6 +454,7 @@ impl Inner {
         let groups = &self.groups;
         let done = match order {
             Order::Host => groups.host(shard).await,
+            Order::Rebuild { term } => self.rebuild(shard, term).await,
             Order::Retire => groups.retire(shard).await,
             Order::Change { voters, learners } => {
                 groups.change_members(shard, voters, learners).await

@@ -1,12 +1,15 @@
 //! The meta service's interface to the local Raft groups.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
-use umbel_core::ids::{NodeId, ShardId};
+use umbel_core::{
+    cluster::ReplicaState,
+    ids::{NodeId, ShardId},
+};
 use umbel_storage::Ledger;
 
-use crate::{link::BoxFuture, status::Health};
+use crate::{RebuildRequest, link::BoxFuture, status::Health};
 
 /// A group's membership, as seen by one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +31,10 @@ pub trait Groups: Ledger {
     fn host(&self, shard: ShardId) -> BoxFuture<'static, Result<(), String>>;
     /// Stops the replica and erases it.
     fn retire(&self, shard: ShardId) -> BoxFuture<'static, Result<(), String>>;
+    /// Makes the last replica of a shard its only voter. Idempotent.
+    fn rebuild(&self, request: RebuildRequest) -> BoxFuture<'static, Result<(), String>>;
+    /// The state of each local replica, to plan a repair.
+    fn replica_states(&self) -> BTreeMap<ShardId, ReplicaState>;
     /// Moves the membership toward these voters and learners. Leader only.
     fn change_members(
         &self,

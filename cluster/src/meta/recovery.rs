@@ -1,5 +1,8 @@
 //! Disaster recovery: creates a new cluster from one surviving node's data.
 
+use std::{net::SocketAddr, time::Duration};
+
+use bytes::Bytes;
 use rand::Rng;
 use thiserror::Error;
 use umbel_core::{
@@ -13,8 +16,10 @@ use super::{
     catalog,
     certificates::{self, CertificateError},
     identity::ClusterIdentity,
+    join::sha256,
     rows::{self, RowError},
 };
+use crate::link::join::{JoinError, request};
 
 /// A failed recovery. The old map is unchanged.
 #[derive(Debug, Error)]
@@ -73,6 +78,23 @@ pub async fn refound(
         ..lost.clone()
     };
     Ok((identity, others.filter(|id| *id != lost.node).collect()))
+}
+
+/// Returns whether the server at `address` has no certificate of this cluster, like an empty node
+/// that waits to join. A server that does not respond may be a paused member.
+pub async fn is_foreign(
+    identity: &ClusterIdentity,
+    address: SocketAddr,
+    timeout: Duration,
+) -> bool {
+    let response = request(
+        &address.to_string(),
+        sha256(&identity.authority),
+        Bytes::new(),
+        timeout,
+    )
+    .await;
+    matches!(response, Err(JoinError::Mistrusted { .. }))
 }
 
 /// Advances the catalog revision by `count`. Restored data lacks the latest revisions, whose

@@ -39,6 +39,10 @@ mod kind {
     pub(super) const NAME: u8 = 11;
     /// Since 0.3.0.
     pub(super) const DEPARTURE: u8 = 12;
+    /// Since 0.4.0.
+    pub(super) const REPLICAS: u8 = 13;
+    /// Since 0.4.0.
+    pub(super) const REPAIRS: u8 = 14;
 }
 
 /// A failure to read or decode rows of the meta group.
@@ -73,6 +77,8 @@ pub(super) fn write(row: &Row) -> Result<Write, RowError> {
         Row::Counters(value) => put(kind::COUNTERS, &[], Some(value)),
         Row::Settings(value) => put(kind::SETTINGS, &[], Some(value)),
         Row::Authority(value) => put(kind::AUTHORITY, &[], Some(value)),
+        Row::Replicas(value) => put(kind::REPLICAS, &[], Some(value)),
+        Row::Repairs(value) => put(kind::REPAIRS, &[], Some(value)),
         Row::Node(id, value) => put(kind::NODE, &id.0.to_be_bytes(), Some(value)),
         Row::Shard(id, value) => put(kind::SHARD, &id.0.to_be_bytes(), Some(value)),
         Row::Token(hash, value) => put(kind::TOKEN, hash, value.as_ref()),
@@ -121,6 +127,8 @@ fn row(key: &[u8], value: &[u8]) -> Result<Row, RowError> {
         kind::COUNTERS => Row::Counters(decode(kind, value)?),
         kind::SETTINGS => Row::Settings(decode(kind, value)?),
         kind::AUTHORITY => Row::Authority(decode(kind, value)?),
+        kind::REPLICAS => Row::Replicas(decode(kind, value)?),
+        kind::REPAIRS => Row::Repairs(decode(kind, value)?),
         kind::NODE => {
             let id = NodeId(u64::from_be_bytes(fixed(kind, name)?));
             Row::Node(id, decode(kind, value)?)

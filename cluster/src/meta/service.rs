@@ -14,7 +14,7 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 use umbel_core::{
     cluster::{
         Addresses, ClusterCommandError, ClusterMap, Command, Init, Node, NodeState, Outcome,
-        Profile, Request, decide,
+        Profile, Release, Request, decide,
     },
     ids::{NodeId, ShardId},
     supervision::critical,
@@ -25,6 +25,7 @@ use umbel_storage::{Nodes, PeerError, ReadError};
 use super::{
     catalog::{CatalogService, CatalogStore},
     command::with_request_id,
+    connectivity::Links,
     driver,
     groups::Groups,
     leader_lock::DecisionLock,
@@ -108,6 +109,7 @@ pub(super) struct Inner {
     pub(super) catalog: Arc<CatalogService>,
     pub(super) revocations: Arc<revocations::RevocationService>,
     pub(super) config: MetaConfig,
+    pub(super) links: Links,
     /// This node's advertised addresses.
     addresses: watch::Sender<Addresses>,
     /// The newest order for each group.
@@ -154,6 +156,7 @@ impl Meta {
             addresses: watch::Sender::new(config.profile.addresses.clone()),
             config,
             fences: Mutex::default(),
+            links: Links::default(),
         });
         let mut tasks = JoinSet::new();
         let (following, driving) = (
@@ -269,6 +272,7 @@ impl Inner {
                 answer
             },
             MetaRequest::Observe => MetaResponse::Observed(self.node_report()),
+            MetaRequest::Survey => MetaResponse::Survey(self.survey()),
             MetaRequest::Order {
                 fence,
                 shard,
@@ -349,10 +353,11 @@ async fn follow(inner: Arc<Inner>) {
 async fn register_node(inner: Arc<Inner>) {
     let mut addresses = inner.addresses.subscribe();
     let mut refused = None;
+    let mut version = inner.config.profile.version.as_str();
     loop {
         let map = inner.view.map();
         let mine = addresses.borrow_and_update().clone();
-        if is_registered(&map, &inner, &mine) {
+        if is_registered(&map, &inner, &mine, version) {
             if addresses.changed().await.is_err() {
                 return;
             }
@@ -364,13 +369,24 @@ async fn register_node(inner: Arc<Inner>) {
             _ => Command::Report {
                 node: inner.me,
                 addresses: mine,
-                version: inner.config.profile.version.clone(),
+                version: version.to_owned(),
             },
         };
         match inner.submit(command).await {
             Ok(_) => inner.refresh(),
             Err(MetaError::NoQuorum | MetaError::Unknown) => {},
             Err(error) => {
+                if matches!(
+                    error,
+                    MetaError::Rejected(ClusterCommandError::TooOld { .. })
+                ) && let Some(running) = Release::running_version(version)
+                {
+                    tracing::warn!(
+                        "`cluster.hold_release` has no effect, because the upgrade is already final: remove the key"
+                    );
+                    version = running;
+                    continue;
+                }
                 let why = error.to_string();
                 if refused.as_ref() != Some(&why) {
                     tracing::warn!(%error, "the cluster rejected this node's address");
@@ -384,10 +400,10 @@ async fn register_node(inner: Arc<Inner>) {
     }
 }
 
-fn is_registered(map: &ClusterMap, inner: &Inner, mine: &Addresses) -> bool {
+fn is_registered(map: &ClusterMap, inner: &Inner, mine: &Addresses, version: &str) -> bool {
     map.nodes.get(&inner.me).is_some_and(|node| {
         node.state != NodeState::Joining
             && node.profile.addresses == *mine
-            && node.profile.version == inner.config.profile.version
+            && node.profile.version == version
     })
 }

@@ -1,13 +1,19 @@
 //! Adapter that exposes a node's shards to the meta service.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use tokio::sync::watch;
-use umbel_core::ids::{NodeId, ShardId, Term};
+use umbel_core::{
+    cluster::ReplicaState,
+    ids::{NodeId, ShardId, Term},
+};
 use umbel_storage::{Ledger, Pairs, ReadError, Receipt, Table, Write};
 
 use super::groups::{Groups, Members};
-use crate::{link::BoxFuture, shards::Shards, status::Health};
+use crate::{RebuildRequest, link::BoxFuture, shards::Shards, status::Health};
 
 /// Shards as [`Groups`].
 pub struct ShardGroups(pub Arc<Shards>);
@@ -59,6 +65,20 @@ impl Groups for ShardGroups {
                 .await
                 .map_err(|error| error.to_string())
         })
+    }
+
+    fn rebuild(&self, request: RebuildRequest) -> BoxFuture<'static, Result<(), String>> {
+        let shards = Arc::clone(&self.0);
+        // The rebuild must finish even if the order times out.
+        let task = tokio::spawn(async move { Box::pin(shards.rebuild(request)).await });
+        Box::pin(async move {
+            let result = task.await.map_err(|panic| panic.to_string())?;
+            result.map_err(|error| error.to_string())
+        })
+    }
+
+    fn replica_states(&self) -> BTreeMap<ShardId, ReplicaState> {
+        self.0.replica_states()
     }
 
     fn change_members(

@@ -73,6 +73,15 @@ pub fn find_map(log: &Arc<dyn GroupLog>, state: &dyn State, node: NodeId) -> Res
         .map_err(|damage| format!("this node has no intact replica of the cluster map: {damage}"))
 }
 
+/// Lists the shards that a recovery from this node would leave empty.
+pub fn missing_shards(log: &dyn GroupLog, shards: u16) -> Vec<ShardId> {
+    let is_missing = |shard: &u16| {
+        let group = GroupId(u64::from(*shard));
+        log.range(group).is_empty() && log.meta(group, Meta::Purged).is_none()
+    };
+    (0..shards).filter(is_missing).map(ShardId).collect()
+}
+
 /// Makes this node the only voter of every local group. Safe to repeat. Requires exclusive use of
 /// the log and a successful [`find_map`].
 pub async fn force_sole_voter(
@@ -162,7 +171,7 @@ async fn claim(
     Ok(ReplicaCondition::Whole)
 }
 
-async fn append(
+pub(super) async fn append(
     log: &dyn GroupLog,
     group: GroupId,
     index: u64,

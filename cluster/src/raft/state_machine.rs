@@ -109,7 +109,7 @@ impl StateMachine {
 }
 
 /// The writes of an entry: none for Raft's own entries, `None` for a batch of another term.
-fn decode_writes(entry: &Entry) -> Result<Option<Vec<Write>>, Damage> {
+pub(super) fn decode_writes(entry: &Entry) -> Result<Option<Vec<Write>>, Damage> {
     let EntryPayload::Normal(Payload(bytes)) = &entry.payload else {
         return Ok(Some(Vec::new()));
     };

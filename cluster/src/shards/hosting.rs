@@ -1,10 +1,15 @@
 //! Adds and removes local replicas, and changes group membership.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use strum::IntoEnumIterator as _;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 use umbel_core::{
+    cluster::ReplicaState,
     ids::{NodeId, ShardId},
     supervision::critical,
 };
@@ -18,10 +23,17 @@ use super::{ChangeError, Changed, Members, Shards, start_all};
 use crate::{
     batcher,
     error::StartError,
-    raft::group::{Group, StartMode},
+    raft::{
+        group::{Group, StartMode},
+        rebuild::{RebuildRequest, Rebuilder},
+    },
     shard::Shard,
     status::Health,
 };
+
+/// Rebuilds queue, so that one that keeps failing does not starve the others. This timeout bounds
+/// the queue, because the driver repeats its orders.
+const REBUILD_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Shards {
     /// The groups to start: all shards on a standalone node, otherwise those on disk.
@@ -118,6 +130,59 @@ impl Shards {
         replica.queue.close();
         replica.end().await;
         self.erase(shard).await
+    }
+
+    /// Makes the local replica the only voter. No other replica may exist. Idempotent, but not
+    /// cancel-safe.
+    pub(crate) async fn rebuild(&self, request: RebuildRequest) -> Result<(), ChangeError> {
+        let _only = timeout(REBUILD_QUEUE_TIMEOUT, self.hosting.lock())
+            .await
+            .map_err(|_elapsed| ChangeError::Busy)?;
+        let shard = request.shard;
+        if self.group(shard)?.membership_term() >= request.rebuild.term {
+            return Ok(());
+        }
+        self.log
+            .admit()
+            .map_err(|error| ChangeError::Replica(error.to_string()))?;
+
+        let replica = self.hosted.remove(shard).ok_or(ChangeError::NotHosted)?;
+        replica.queue.close();
+        replica.end().await;
+
+        let rebuilder = Rebuilder {
+            deps: self.parts.clone(),
+            request,
+        };
+        let result = rebuilder.run().await;
+        let replica = Shard::start(
+            shard,
+            self.config.limits,
+            rebuilder.deps,
+            StartMode::Waiting,
+        )
+        .await;
+        self.register_replica(Arc::new(replica));
+
+        let skipped_versions = result.map_err(|error| {
+            tracing::error!(%shard, %error, "cannot rebuild the shard; the repair retries");
+            ChangeError::Replica(error.to_string())
+        })?;
+        tracing::warn!(%shard, skipped_versions, "a repair rebuilt the shard from this node's replica");
+        Ok(())
+    }
+
+    pub(crate) fn replica_states(&self) -> BTreeMap<ShardId, ReplicaState> {
+        let state = |shard: &Shard| match shard.group() {
+            Some(group) if !group.is_quarantined() => ReplicaState::Running(group.replica_log()),
+            _ if shard.is_replaceable() => ReplicaState::Damaged,
+            _ => ReplicaState::Stopped,
+        };
+        self.hosted
+            .all()
+            .iter()
+            .map(|(id, shard)| (*id, state(shard)))
+            .collect()
     }
 
     async fn erase(&self, shard: ShardId) -> Result<(), ChangeError> {

@@ -295,6 +295,25 @@ impl Finding {
         finding.evidence.cause = Some((Cause::Ours, advice));
         finding
     }
+
+    /// A filling disk. It has its own group, so that it does not hide a later node failure.
+    pub fn for_disk(node: u64, warning: &str) -> Self {
+        Self::new(
+            &format!("disk-{node}"),
+            Level::Breached,
+            &format!("node {node}: {warning}"),
+        )
+    }
+
+    /// The state of the scheduled backups, as a separate group of the rule for nodes.
+    pub fn for_backups(is_overdue: bool, summary: &str) -> Self {
+        let level = if is_overdue {
+            Level::Breached
+        } else {
+            Level::Clear
+        };
+        Self::new("backups", level, summary)
+    }
 }
 
 impl Certificate {

@@ -3,7 +3,7 @@
 use super::{Change, Verb};
 use crate::{
     cluster::Release,
-    policy::PolicyOperation,
+    policy::{PolicyOperation, SUBJECT_VARIABLE},
     resource::{ChangeError, HOLD_SETTING, Kind},
 };
 
@@ -25,7 +25,10 @@ const SINCE_0_3: [(Option<Kind>, &str); 12] = [
 
 /// Returns a part of a spec that release 0.3 cannot read.
 fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
-    if kind == Kind::Rule {
+    // Release 0.3 would ignore such a policy, including its `Deny` statements.
+    if spec.contains(SUBJECT_VARIABLE) {
+        Some(SUBJECT_VARIABLE)
+    } else if kind == Kind::Rule {
         crate::rules::needs_0_4(spec)
     } else if kind == Kind::Authorizer {
         crate::authorizers::needs_0_4(spec)
@@ -38,12 +41,16 @@ impl Change {
     /// Rejects a change that the oldest release in the cluster could not read.
     pub fn check_release(&self, oldest: Release) -> Result<(), ChangeError> {
         if oldest < Release::V0_4
-            && let Verb::Create(spec) | Verb::Replace(spec) | Verb::Merge(spec) | Verb::Mirror(spec) =
-                &self.verb
+            && let Verb::Create(spec)
+            | Verb::Replace(spec)
+            | Verb::Merge(spec)
+            | Verb::Mirror(spec)
+            | Verb::Found(spec)
+            | Verb::Revise(PolicyOperation::Add { document: spec, .. }) = &self.verb
             && let Some(feature) = needs_0_4(self.kind, spec)
         {
             return Err(ChangeError::State(format!(
-                "{feature} needs release 0.4 on every node; `umbel ctl nodes` shows which to upgrade"
+                "{feature} needs release 0.4 on every node, without `cluster.hold_release`; `umbel ctl nodes` shows which to upgrade"
             )));
         }
         match self.needs_0_3() {
@@ -92,6 +99,16 @@ mod tests {
             verb,
             conditions: Conditions::default(),
             by: "test".to_owned(),
+        }
+    }
+
+    #[test]
+    fn the_subject_variable_is_rejected_until_every_node_runs_0_4() {
+        for kind in [Kind::Policy, Kind::Template] {
+            let spec = r#"{"Resource":"topic/${umbel:Subject}"}"#;
+            let change = change(kind, Verb::Replace(spec.to_owned()));
+            assert!(change.check_release(Release::V0_3).is_err());
+            assert!(change.check_release(Release::V0_4).is_ok());
         }
     }
 

@@ -8,6 +8,7 @@ use thiserror::Error;
 use super::{
     map::{ClusterCa, ClusterId, Row, Settings, TokenHash},
     node::{Addresses, NodeState, Profile, Roles},
+    repair::RepairPlan,
     secret::Secret,
 };
 use crate::{
@@ -144,6 +145,17 @@ pub enum Command {
         /// The node that has its history.
         heir: NodeId,
     },
+    /// Sets the number of replicas per shard. Since release 0.4.
+    SetReplicas {
+        count: u8,
+    },
+    /// Removes lost nodes, and starts to rebuild the shards that depended on them. Since release 0.4.
+    Repair(Box<RepairPlan>),
+    /// Sent by the driver once the source is the only voter. Since release 0.4.
+    Rebuilt {
+        shard: ShardId,
+        term: u64,
+    },
 }
 
 /// The result of a command.
@@ -212,7 +224,8 @@ pub enum ClusterCommandError {
     /// 0.2.0.
     #[error(
         "without node {node}, {groups} of the cluster's Raft groups would lose quorum permanently: fewer than \
-         half of their other voters are available"
+         half of their other voters are available. Start the nodes that are down. If several nodes are lost, run \
+         `umbel ctl cluster repair`"
     )]
     Needed { node: NodeId, groups: usize },
 }

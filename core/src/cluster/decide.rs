@@ -10,7 +10,7 @@ use super::{
     map::{ClusterMap, CompletedRequest, Counters, Row},
     names,
     node::{Addresses, Node, NodeState, Roles, check_text},
-    shards,
+    repair, shards,
 };
 use crate::{ids::NodeId, time::Timestamp};
 
@@ -97,6 +97,9 @@ fn decide_with_counters(
         | Command::HandedOver { .. }
         | Command::Assign { .. }
         | Command::Prefer { .. }
+        | Command::SetReplicas { .. }
+        | Command::Repair(_)
+        | Command::Rebuilt { .. }
         | Command::Set { .. } => return Ok(None),
     }))
 }
@@ -136,6 +139,9 @@ fn decide_simple(
             epoch,
         } => shards::assign(map, *shard, (replicas, learners), *epoch),
         Command::Prefer { shard, node } => shards::prefer(map, *shard, *node),
+        Command::SetReplicas { count } => shards::set_replicas(map, *count),
+        Command::Repair(plan) => repair::begin(map, plan, now),
+        Command::Rebuilt { shard, term } => Ok(repair::finish(map, *shard, *term)),
         Command::Set { settings } => Ok(if *settings == map.settings {
             Vec::new()
         } else {

@@ -14,6 +14,7 @@ use super::{
     command::{Outcome, RequestId},
     departure::Departure,
     node::{Node, NodeState},
+    repair::Repairs,
     secret::Secret,
 };
 use crate::{
@@ -187,6 +188,10 @@ pub enum Row {
     Name(String, Option<NameHolder>),
     /// Since release 0.3.
     Departure(NodeId, Departure),
+    /// Since release 0.4.
+    Replicas(u8),
+    /// Since release 0.4.
+    Repairs(Repairs),
 }
 
 /// The cluster metadata. A node's copy may be slightly stale.
@@ -211,6 +216,9 @@ pub struct ClusterMap {
     pub requests: BTreeMap<u64, CompletedRequest>,
     /// The names of nodes that have a bootstrap secret, at most one per node. Includes removed nodes.
     pub names: BTreeMap<String, NameHolder>,
+    /// Replicas per shard, if an operator has set it.
+    pub replicas: Option<u8>,
+    pub repairs: Repairs,
 }
 
 impl ClusterMap {
@@ -219,6 +227,8 @@ impl ClusterMap {
             Row::Identity(identity) => self.identity = Some(identity),
             Row::Counters(counters) => self.counters = counters,
             Row::Settings(settings) => self.settings = settings,
+            Row::Replicas(count) => self.replicas = Some(count),
+            Row::Repairs(repairs) => self.repairs = repairs,
             Row::Authority(authority) => self.authority = Some(authority),
             Row::Node(id, node) => put(&mut self.nodes, id, Some(node)),
             Row::Shard(id, shard) => put(&mut self.shards, id, Some(shard)),
@@ -252,6 +262,8 @@ impl ClusterMap {
         rows.extend(names.map(|(name, holder)| Row::Name(name.clone(), Some(*holder))));
         let departures = self.departures.iter();
         rows.extend(departures.map(|(id, departure)| Row::Departure(*id, *departure)));
+        rows.extend(self.replicas.map(Row::Replicas));
+        rows.extend((self.repairs.count > 0).then(|| Row::Repairs(self.repairs.clone())));
         rows
     }
 

@@ -16,6 +16,7 @@ mod names;
 mod node;
 mod recovery;
 mod release;
+mod repair;
 mod secret;
 mod shards;
 #[cfg(test)]
@@ -33,4 +34,8 @@ pub use map::{
 pub use node::{Addresses, Node, NodeState, Profile, Roles};
 pub use recovery::{RecoveryParams, recover_cluster};
 pub use release::Release;
+pub use repair::{
+    Loss, Rebuild, RepairError, RepairPlan, Repairs, ReplicaLog, ReplicaState, SkipReason, Survey,
+    plan_repair,
+};
 pub use secret::Secret;

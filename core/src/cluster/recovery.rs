@@ -56,7 +56,7 @@ pub fn recover_cluster(
         }
         Row::Node(*id, node)
     }));
-    rows.extend(lost_nodes(map, new));
+    rows.extend(lost_nodes(map, new).chain(cancel_rebuilds(map)));
     rows.extend(map.shards.iter().map(|(shard, row)| {
         let alone = Assignment {
             replicas: vec![new.node],
@@ -79,6 +79,15 @@ pub fn recover_cluster(
         ..map.counters
     }));
     Ok(rows)
+}
+
+/// An unfinished rebuild would block the placement of its shard.
+fn cancel_rebuilds(map: &ClusterMap) -> Option<Row> {
+    let mut repairs = map.repairs.clone();
+    for rebuild in repairs.shards.values_mut() {
+        rebuild.is_done = true;
+    }
+    (repairs != map.repairs).then_some(Row::Repairs(repairs))
 }
 
 /// Records that the data of the other members is lost.

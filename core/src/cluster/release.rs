@@ -8,6 +8,9 @@ use std::fmt;
 
 use super::{map::ClusterMap, node::NodeState};
 
+/// Separates the held release from the running version. Every release ignores the suffix after `+`.
+const HOLD_MARKER: &str = "+held.";
+
 /// A semantic version without its suffix, ordered by release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Release(pub u16, pub u16, pub u16);
@@ -23,6 +26,19 @@ impl Release {
     pub const V0_4: Self = Self(0, 4, 0);
     /// The release of this build.
     pub const THIS: Self = Self::V0_4;
+    /// The release to which a held cluster can roll back.
+    pub const PREVIOUS: Self = Self::V0_3;
+
+    /// Returns the version that a node reports while it runs `running` and holds the cluster at this
+    /// release. All nodes then treat it as a node of this release.
+    pub fn held_version(self, running: &str) -> String {
+        format!("{self}{HOLD_MARKER}{running}")
+    }
+
+    /// Returns the running version within a [held version](Self::held_version).
+    pub fn running_version(held: &str) -> Option<&str> {
+        held.split_once(HOLD_MARKER).map(|(_, running)| running)
+    }
 
     /// The release of a version like `0.2.0` or `0.2.0-rc.1`.
     pub fn parse(version: &str) -> Option<Self> {
@@ -51,6 +67,13 @@ impl ClusterMap {
             .map(|node| Release::parse(&node.profile.version).unwrap_or(Release::FIRST))
             .min()
             .unwrap_or(Release::FIRST)
+    }
+
+    /// Returns the release whose formats the cluster keeps, if any member holds it there.
+    pub fn held_release(&self) -> Option<Release> {
+        self.members()
+            .any(|(_, node)| Release::running_version(&node.profile.version).is_some())
+            .then(|| self.oldest_release())
     }
 
     /// Returns whether a release can join. The cluster may already use the formats of its oldest

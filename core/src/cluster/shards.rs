@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{
     command::ClusterCommandError,
     map::{Assignment, ClusterMap, Row},
+    release::Release,
 };
 use crate::ids::{NodeId, ShardId};
 
@@ -55,6 +56,19 @@ pub(super) fn assign(
         (replicas.to_vec(), learners.to_vec()),
         pinned,
     ))
+}
+
+pub(super) fn set_replicas(map: &ClusterMap, count: u8) -> Result<Vec<Row>, ClusterCommandError> {
+    if !matches!(count, 3 | 5) || map.oldest_release() < Release::V0_4 {
+        return Err(ClusterCommandError::Invalid {
+            what: "replica count".into(),
+        });
+    }
+    Ok(if map.replicas == Some(count) {
+        Vec::new()
+    } else {
+        vec![Row::Replicas(count)]
+    })
 }
 
 /// Pins a replica as the preferred owner, or unpins for `None`.

@@ -1,6 +1,7 @@
 mod gossip_keys;
 mod lifecycle;
 mod names;
+mod repair;
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -16,7 +16,7 @@ use super::{
     target::Target,
 };
 use crate::{
-    cluster::{Assignment, ClusterMap, Node, NodeState},
+    cluster::{Assignment, ClusterMap, Loss, Node, NodeState, Rebuild},
     ids::{NodeId, ShardId},
 };
 
@@ -87,6 +87,32 @@ impl<'a> PlanningPass<'a> {
         self.restore_preferred_leader(shard, row, seen);
     }
 
+    /// Erases all replicas but the source, and then rebuilds the group from it. Waits for a node
+    /// that does not report, because it may hold a member of the old group.
+    pub(super) fn plan_rebuild(&mut self, shard: ShardId, rebuild: Rebuild) {
+        let mut holders = BTreeSet::new();
+        for node in self.map.replica_holders() {
+            let Some(is_holder) = self.observed.hosts(node, shard) else {
+                return;
+            };
+            holders.extend(is_holder.then_some(node));
+        }
+
+        if !holders.remove(&rebuild.source) {
+            if rebuild.loss == Loss::All {
+                self.steps.push(Step::Host {
+                    node: rebuild.source,
+                    shard,
+                });
+            }
+        } else if holders.is_empty() {
+            self.steps.push(Step::Rebuild { shard, rebuild });
+        } else {
+            self.steps
+                .extend(holders.into_iter().map(|node| Step::Retire { node, shard }));
+        }
+    }
+
     /// Updates the assignment to match the target. Returns whether it added a step.
     fn assign(
         &mut self,
@@ -140,25 +166,25 @@ impl<'a> PlanningPass<'a> {
         }
     }
 
-    /// Moves leadership from an unhealthy node to a healthy one. Returns whether that takes
-    /// precedence.
+    /// Moves leadership from an unhealthy node to a healthy one, or to a node with fewer cut links.
+    /// Returns whether that takes precedence.
     fn replace_unhealthy_leader(
         &mut self,
         shard: ShardId,
         row: &Assignment,
         seen: &ObservedGroup,
     ) -> bool {
-        if !self.observed.is_unhealthy(seen.leader)
-            || seen.joint
-            || !self.observed.has_healthy_quorum(seen)
-        {
+        let is_unhealthy = self.observed.is_unhealthy(seen.leader);
+        let cuts = self.observed.cuts(seen.leader);
+        if !is_unhealthy && cuts == 0 || seen.joint || !self.observed.has_healthy_quorum(seen) {
             return false;
         }
         let load = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
         let fit = self
             .leader_candidates(row, seen)
-            .filter(|node| !self.observed.is_unhealthy(*node));
-        let Some(to) = fit.min_by_key(load) else {
+            .filter(|node| !self.observed.is_unhealthy(*node))
+            .filter(|node| is_unhealthy || self.observed.cuts(*node) < cuts);
+        let Some(to) = fit.min_by_key(|node| (self.observed.cuts(*node), load(node))) else {
             return false;
         };
         if self.rescues < self.limits.rescues_max {
@@ -191,13 +217,18 @@ impl<'a> PlanningPass<'a> {
         true
     }
 
-    /// Picks the next leader: healthy nodes first, then the preferred owner, then the node that
-    /// leads the fewest groups.
+    /// Picks the next leader: healthy and well-connected nodes first, then the preferred owner, then
+    /// the node that leads the fewest groups.
     fn successor(&self, row: &Assignment, seen: &ObservedGroup) -> Option<NodeId> {
         let leads = |node: &NodeId| self.leads.get(node).copied().unwrap_or_default();
         self.leader_candidates(row, seen).min_by_key(|node| {
             let is_other = row.preferred() != Some(*node);
-            (self.observed.is_unhealthy(*node), is_other, leads(node))
+            (
+                self.observed.is_unhealthy(*node),
+                self.observed.cuts(*node),
+                is_other,
+                leads(node),
+            )
         })
     }
 
@@ -334,7 +365,8 @@ impl<'a> PlanningPass<'a> {
         let knows = seen.voters.contains(&to) && seen.caught_up.contains(&to);
         let fit =
             knows && !self.observed.is_unhealthy(to) && self.observed.has_healthy_quorum(seen);
-        if active && fit && quiet(to) && seen.stable >= self.limits.stable_for {
+        let is_linked = self.observed.cuts(to) <= self.observed.cuts(seen.leader);
+        if active && fit && is_linked && quiet(to) && seen.stable >= self.limits.stable_for {
             self.transfer(shard, seen, to);
         }
     }

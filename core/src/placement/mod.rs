@@ -5,7 +5,7 @@
 //! driver can finish an interrupted change.
 //!
 //! # Invariants
-//! * Every shard has as many replicas as possible, up to three.
+//! * Every shard has as many replicas as possible, up to the configured number.
 //! * Replicas are spread as evenly over zones as possible.
 //! * Nodes in one zone differ by at most one replica.
 //! * A replica moves only to satisfy another invariant, and a target is a fixed point.
@@ -14,6 +14,7 @@
 
 mod balance;
 mod group;
+mod links;
 mod owners;
 mod quorum;
 mod steps;
@@ -21,8 +22,9 @@ mod target;
 #[cfg(test)]
 mod tests;
 
+pub use links::{Link, LinkCheck, LinkReport, LinkStatus, LinkTracker, Partition};
 pub use quorum::groups_needing_node;
 pub use steps::{
     Limits, Observed, ObservedGroup, ObservedNode, Step, holds_no_replicas, moving, next_steps,
 };
-pub use target::{REPLICAS, Target, VOTERS_MAX, target};
+pub use target::{REPLICAS, Target, VOTERS_MAX, replica_count, target};

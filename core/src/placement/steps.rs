@@ -5,9 +5,13 @@ use std::{
     time::Duration,
 };
 
-use super::{group::PlanningPass, target::Target};
+use super::{
+    group::PlanningPass,
+    links::{Link, count_cuts},
+    target::Target,
+};
 use crate::{
-    cluster::{ClusterMap, NodeState},
+    cluster::{ClusterMap, NodeState, Rebuild},
     ids::{NodeId, ShardId},
 };
 
@@ -76,9 +80,16 @@ pub struct Observed {
     pub nodes: BTreeMap<NodeId, ObservedNode>,
     /// The groups whose leader has reported.
     pub groups: BTreeMap<ShardId, ObservedGroup>,
+    /// The links that direct checks have confirmed as cut.
+    pub cut_links: BTreeSet<Link>,
 }
 
 impl Observed {
+    /// Counts the running nodes that have no link to this one.
+    pub(super) fn cuts(&self, node: NodeId) -> usize {
+        count_cuts(&self.cut_links, node)
+    }
+
     /// Returns whether a node is reachable.
     pub fn is_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|seen| seen.up)
@@ -150,6 +161,8 @@ pub enum Step {
         shard: ShardId,
         to: NodeId,
     },
+    /// Make the last replica of a shard its only voter.
+    Rebuild { shard: ShardId, rebuild: Rebuild },
     /// Record that a node has finished draining.
     Drained { node: NodeId },
 }
@@ -163,7 +176,10 @@ pub fn next_steps(
 ) -> Vec<Step> {
     let mut round = PlanningPass::new(map, observed, limits);
     for (shard, row) in &map.shards {
-        round.plan_group(*shard, row, targets.get(shard));
+        match map.repairs.pending(*shard) {
+            Some(rebuild) => round.plan_rebuild(*shard, *rebuild),
+            None => round.plan_group(*shard, row, targets.get(shard)),
+        }
     }
     let mut steps = round.steps;
     let kept = map.drains_in_place();

@@ -11,7 +11,7 @@ use crate::{
     ids::{NodeId, ShardId},
 };
 
-/// Replicas per shard, given enough nodes.
+/// Default number of replicas per shard.
 pub const REPLICAS: usize = 3;
 /// Maximum voters of the meta group.
 pub const VOTERS_MAX: usize = 5;
@@ -23,6 +23,11 @@ pub struct Target {
     pub replicas: Vec<NodeId>,
     /// Non-voting replicas.
     pub learners: Vec<NodeId>,
+}
+
+/// Returns the number of replicas per shard, given enough nodes.
+pub fn replica_count(map: &ClusterMap) -> usize {
+    map.replicas.map_or(REPLICAS, usize::from)
 }
 
 /// Computes the desired members of each group.
@@ -49,7 +54,7 @@ pub fn target(
         .map(|(shard, row)| (*shard, row))
         .collect();
     let holders = zones(map, |node| node.profile.roles.shards);
-    let mut targets: BTreeMap<_, _> = place(&shards, &holders, (down, lost), REPLICAS)
+    let mut targets: BTreeMap<_, _> = place(&shards, &holders, (down, lost), replica_count(map))
         .into_iter()
         .map(|(shard, replicas)| {
             let learners = Vec::new();

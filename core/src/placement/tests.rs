@@ -1,5 +1,6 @@
 //! Property tests of placement, on random clusters and in a small simulation.
 
+mod links;
 mod properties;
 mod world;
 

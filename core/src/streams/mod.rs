@@ -32,7 +32,10 @@ pub use definition::{
 };
 pub use error::DecodeError;
 pub use latest::{Latest, LatestValues, Layouts, METRICS_MAX};
-pub use ports::{HistoryPort, NotStored, OnStored, RowIds, SinkPort, SpoolFuture, StreamOutput};
+pub use ports::{
+    HistoryPort, NotStored, OnStored, RowIds, SinkPort, SpoolFuture, SpoolRetry, StreamOutput,
+    join_spools,
+};
 pub use provenance::{Provenance, Publisher};
 pub use repair::repair_payload;
 pub use report::{

@@ -12,7 +12,39 @@ pub struct NotStored;
 
 /// Resolves when a message is in the spools of its sinks, or a full spool has applied its overflow
 /// policy. Dropping the future does not cancel the write.
-pub type SpoolFuture = Pin<Box<dyn Future<Output = Result<(), NotStored>> + Send>>;
+pub type SpoolFuture = Pin<Box<dyn Future<Output = Result<(), SpoolRetry>> + Send>>;
+
+/// Repeats the failed writes of a message, and keeps waiting for the slow ones.
+pub struct SpoolRetry(Box<dyn FnOnce() -> SpoolFuture + Send>);
+
+impl SpoolRetry {
+    pub fn new(retry: impl FnOnce() -> SpoolFuture + Send + 'static) -> Self {
+        Self(Box::new(retry))
+    }
+
+    pub fn start(self) -> SpoolFuture {
+        self.0()
+    }
+}
+
+/// Waits for all writes. A retry covers only those that failed.
+pub fn join_spools(mut writes: Vec<SpoolFuture>) -> SpoolFuture {
+    if writes.len() == 1 {
+        return writes.remove(0);
+    }
+    Box::pin(async move {
+        let mut failed = Vec::new();
+        for write in writes {
+            failed.extend(write.await.err());
+        }
+        if failed.is_empty() {
+            return Ok(());
+        }
+        Err(SpoolRetry::new(|| {
+            join_spools(failed.into_iter().map(SpoolRetry::start).collect())
+        }))
+    })
+}
 
 /// Receives the result of a history write. Must not block. Dropping it means [`NotStored`].
 pub type OnStored = Box<dyn FnOnce(Result<(), NotStored>) + Send>;

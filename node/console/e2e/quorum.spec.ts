@@ -56,6 +56,9 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
     await open('/cluster');
     await expect(unknownCells('Nodes')).toHaveCount(3);
     await expect(unknownCells('Resource usage')).toHaveCount(3);
+    await expect(main).toContainText('Do not stop');
+    await expect(main).toContainText('Some shards have no quorum');
+    await expect(main).toContainText('To schedule backups');
 
     await open('/');
     await expect(unknownCells('Cluster')).toHaveCount(2);

@@ -16,6 +16,7 @@ groups:
           umbel:fleet_offline:ratio > 0.10
           and sum(umbel_fleet_clients{kind="device", presence!="never"}) >= 20
           unless on () (sum(up{job="umbel"}) < count(up{job="umbel"}))
+          unless on () umbel:nodes_without_target:count > 0
         for: 2m
         labels: { severity: page }
         annotations:
@@ -140,23 +141,50 @@ groups:
 
   - name: umbel-cluster
     rules:
+      # Kubernetes removes the target of a pod that is gone, so `up` does not become 0.
+      - record: umbel:nodes_without_target:count
+        expr: >-
+          (max(sum by (instance) (umbel_cluster_peers)) + 1 - count(up{job="umbel"}))
+          and on () sum(umbel_cluster_peers{reach!="connected"}) > 0
+      - alert: UmbelAllNodesGone
+        expr: absent(up{job="umbel"})
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: 'Prometheus finds no Umbel node'
+          action: 'check that the pods exist and are scheduled, and that the scrape job is named `umbel`'
       - alert: UmbelNodeDown
-        expr: up{job="umbel"} == 0
+        expr: up{job="umbel"} == 0 or umbel:nodes_without_target:count > 0
         for: 1m
         labels: { severity: page }
         annotations:
-          summary: 'node {{ $labels.instance }} does not answer'
+          summary: '{{ if $labels.instance }}node {{ $labels.instance }} does not answer{{ else }}nodes are missing from the scrape targets: {{ $value }}{{ end }}'
           action: 'restart it: a standalone node serves no clients while it is down; in a cluster the other nodes take over, but a second failure would stop shards'
       - alert: UmbelNodesSeparated
         # The nodes are up but cannot reach each other, which indicates a network problem.
         expr: >-
           sum by (instance) (umbel_cluster_peers{reach!="connected"}) > 0
           and on () (sum(up{job="umbel"}) == count(up{job="umbel"}))
+          unless on () umbel:nodes_without_target:count > 0
         for: 2m
         labels: { severity: page }
         annotations:
           summary: 'node {{ $labels.instance }} cannot reach {{ $value }} other nodes, although all nodes are up'
           action: 'check TCP and UDP on the cluster port between the nodes, in both directions'
+      - alert: UmbelLinkCut
+        expr: max(umbel_cluster_cut_links) > 0
+        for: 1m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'links between running nodes are cut: {{ $value }}'
+          action: '`umbel ctl node list` names the links; check firewalls and routes'
+      - alert: UmbelNodePartitioned
+        expr: umbel_cluster_partitioned == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: '{{ $labels.instance }} is cut off from its cluster, and disconnects its clients'
+          action: 'check the network between this node and the others'
       - alert: UmbelShardsWithoutOwner
         # Too few replicas are available, or the network is partitioned. Clients get HTTP 503 and MQTT 0x88.
         expr: max(umbel_cluster_shards_without_owner) > 0
@@ -221,6 +249,14 @@ groups:
 
   - name: umbel-storage
     rules:
+      - alert: UmbelBackupOverdue
+        # The time is 0 before the first backup. `for` allows for that backup, and for restarts.
+        expr: time() - max(umbel_backup_last_success_timestamp_seconds) > max(umbel_backup_max_age_seconds > 0)
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'there is no complete backup within `backup.max_age`'
+          action: '`umbel ctl status` shows the last backup and the error'
       - alert: UmbelDiskFull
         expr: max by (instance) (umbel_disk_full) > 0
         for: 1m
@@ -229,7 +265,7 @@ groups:
           summary: 'the disk of {{ $labels.instance }} is full: the node rejects writes'
           action: 'free disk space: the node resumes without a restart'
       - alert: UmbelDiskFillsUp
-        expr: umbel_disk_free_bytes < 2 * umbel_disk_reserve_bytes
+        expr: umbel_disk_free_bytes < umbel_disk_warning_bytes
         for: 15m
         labels: { severity: ticket }
         annotations:
@@ -275,7 +311,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: '{{ $labels.instance }} still uses its previous certificates: the certificate files cannot be loaded'
-          action: 'its log names the file and the reason; fix the file and send SIGHUP again'
+          action: 'its log names the file and the reason; fix the file, or send SIGHUP to retry'
       - alert: UmbelCommitSlow
         expr: histogram_quantile(0.99, sum by (le) (rate(umbel_shard_commit_seconds_bucket[5m]))) > 0.5
         for: 5m
@@ -372,6 +408,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open file limit'
           action: 'raise LimitNOFILE or add a node'
+      - alert: UmbelTaskFails
+        expr: umbel_task_failing > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: 'the background task {{ $labels.task }} keeps failing on {{ $labels.instance }}'
+          action: 'search the log of that node for `background task failed`'
       - alert: UmbelNodeStalls
         expr: umbel_cluster_local_health_multiplier >= 3
         for: 5m

@@ -100,6 +100,7 @@ tests:
     input_series:
       - { series: 'up{job="umbel", instance="a"}', values: '1x40' }
       - { series: 'up{job="umbel", instance="b"}', values: '1x40' }
+      - { series: 'up{job="umbel", instance="c"}', values: '1x40' }
       - { series: 'umbel_cluster_peers{instance="a", reach="unreachable"}', values: '1x40' }
       - { series: 'umbel_cluster_peers{instance="a", reach="connected"}', values: '1x40' }
       - { series: 'umbel_cluster_peers{instance="b", reach="connected"}', values: '2x40' }
@@ -169,17 +170,17 @@ tests:
   - name: a disk that fills up
     interval: 15s
     input_series:
-      - { series: 'umbel_disk_free_bytes{instance="a"}', values: '1073741824x20 67108864x80' }
+      - { series: 'umbel_disk_free_bytes{instance="a"}', values: '1073741824x20 536870912x80' }
+      - { series: 'umbel_disk_warning_bytes{instance="a"}', values: '805306368x100' }
       - { series: 'umbel_disk_free_bytes{instance="b"}', values: '1073741824x100' }
-      - { series: 'umbel_disk_reserve_bytes{instance="a"}', values: '67108864x100' }
-      - { series: 'umbel_disk_reserve_bytes{instance="b"}', values: '67108864x100' }
+      - { series: 'umbel_disk_warning_bytes{instance="b"}', values: '536870912x100' }
     alert_rule_test:
       - alertname: UmbelDiskFillsUp
         eval_time: 24m
         exp_alerts:
           - exp_labels: { severity: ticket, instance: a }
             exp_annotations:
-              summary: '64MiB are free on the disk of a: the node will soon reject writes'
+              summary: '512MiB are free on the disk of a: the node will soon reject writes'
               action: 'free disk space; the node rejects writes when only `storage.reserve` is left'
 
   - name: a slow disk
@@ -224,7 +225,7 @@ tests:
           - exp_labels: { severity: ticket, instance: b }
             exp_annotations:
               summary: 'b still uses its previous certificates: the certificate files cannot be loaded'
-              action: 'its log names the file and the reason; fix the file and send SIGHUP again'
+              action: 'its log names the file and the reason; fix the file, or send SIGHUP to retry'
 
   - name: forged gossip, open files and panics
     interval: 15s
@@ -511,3 +512,66 @@ tests:
             exp_annotations:
               summary: 'a turns clients away: connect_rate'
               action: '`umbel ctl status` explains the cause and its remedy'
+
+  - name: a missing pod is a node that is down, and the loss of all pods has its own alert
+    interval: 1m
+    input_series:
+      - { series: 'up{job="umbel", instance="a"}', values: '1x10 stale' }
+      - { series: 'up{job="umbel", instance="b"}', values: '1x10 stale' }
+      - { series: 'umbel_cluster_peers{instance="a", reach="connected"}', values: '1x10 stale' }
+      - { series: 'umbel_cluster_peers{instance="a", reach="unreachable"}', values: '1x10 stale' }
+    alert_rule_test:
+      - { alertname: UmbelNodesSeparated, eval_time: 5m, exp_alerts: [] }
+      - { alertname: UmbelAllNodesGone, eval_time: 5m, exp_alerts: [] }
+      - alertname: UmbelNodeDown
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: page }
+            exp_annotations:
+              summary: 'nodes are missing from the scrape targets: 1'
+              action: 'restart it: a standalone node serves no clients while it is down; in a cluster the other nodes take over, but a second failure would stop shards'
+      - alertname: UmbelAllNodesGone
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: page, job: umbel }
+            exp_annotations:
+              summary: 'Prometheus finds no Umbel node'
+              action: 'check that the pods exist and are scheduled, and that the scrape job is named `umbel`'
+
+  - name: an old backup and a failing task fire alerts
+    interval: 1m
+    input_series:
+      - { series: 'umbel_backup_last_success_timestamp_seconds{instance="a"}', values: '600x60' }
+      - { series: 'umbel_backup_last_success_timestamp_seconds{instance="b"}', values: '0x60' }
+      - { series: 'umbel_backup_max_age_seconds{instance="a"}', values: '60x50 0x10' }
+      - { series: 'umbel_task_failing{instance="a", task="history_archive"}', values: '1x60' }
+    alert_rule_test:
+      - { alertname: UmbelBackupOverdue, eval_time: 35m, exp_alerts: [] }
+      - alertname: UmbelBackupOverdue
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: 'there is no complete backup within `backup.max_age`'
+              action: '`umbel ctl status` shows the last backup and the error'
+      - { alertname: UmbelBackupOverdue, eval_time: 55m, exp_alerts: [] }
+      - alertname: UmbelTaskFails
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, task: history_archive }
+            exp_annotations:
+              summary: 'the background task history_archive keeps failing on a'
+              action: 'search the log of that node for `background task failed`'
+
+  - name: a cut link and a partitioned node
+    interval: 1m
+    input_series:
+      - { series: 'umbel_cluster_cut_links{instance="a"}', values: '1x5' }
+      - { series: 'umbel_cluster_partitioned{instance="a"}', values: '1x5' }
+      - { series: 'umbel_cluster_partitioned{instance="b"}', values: '0x5' }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"UmbelLinkCut|UmbelNodePartitioned"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="UmbelLinkCut"}', value: 1 }
+          - { labels: '{alertname="UmbelNodePartitioned"}', value: 1 }

@@ -1,4 +1,4 @@
-//! Takes a node out of service without disruption: operator drains, and shard handover at shutdown.
+//! Takes a node out of service in order: operator drains, partitions, and shard handover at shutdown.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,6 +15,7 @@ use umbel_cluster::{Members, Shards, meta::Meta};
 use umbel_core::{
     cluster::{ClusterMap, Node, NodeState},
     ids::{NodeId, ShardId},
+    placement::Partition,
     supervision::critical,
 };
 use umbel_mqtt::broker::Broker;
@@ -30,8 +31,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SHARD_MOVE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Limited because each transfer briefly pauses the shard's clients.
 const TRANSFER_CONCURRENCY: usize = 8;
+/// Time for load balancers to notice that a partitioned node is unready.
+const RELEASE_DELAY: Duration = Duration::from_secs(10);
+/// Time that clients may stay if they return to a partitioned node. They may know no other address.
+const RELEASE_INTERVAL: Duration = Duration::from_mins(5);
 
-/// Moves clients to other nodes when an operator drains this one.
+/// Moves clients to other nodes when an operator drains this one, or a partition cuts it off.
 pub struct Drainer {
     pub meta: Arc<Meta>,
     pub nodes: Arc<dyn Nodes>,
@@ -44,10 +49,55 @@ pub struct Drainer {
 impl Drainer {
     /// Spawns the task, which runs until aborted.
     pub fn start(self) -> JoinHandle<()> {
-        tokio::spawn(critical("drain", self.run()))
+        tokio::spawn(critical("drain", async move {
+            let repairs = crate::repair::disconnect_repaired_shards(
+                Arc::clone(&self.meta),
+                Arc::clone(&self.broker),
+            );
+            tokio::join!(repairs, self.follow_drains(), self.follow_partitions());
+        }))
     }
 
-    async fn run(self) {
+    async fn follow_partitions(&self) {
+        let mut links = self.meta.links();
+        loop {
+            let partition = links.borrow_and_update().partition;
+            tokio::select! {
+                biased;
+                changed = links.wait_for(|status| status.partition != partition) => {
+                    if changed.is_err() {
+                        return;
+                    }
+                },
+                () = self.release_clients(partition) => {},
+            }
+        }
+    }
+
+    /// Runs until it is canceled.
+    async fn release_clients(&self, partition: Option<Partition>) {
+        let Some(reason) = partition else {
+            return std::future::pending().await;
+        };
+        sleep(RELEASE_DELAY).await;
+        loop {
+            if self.broker.connected() > 0 {
+                tracing::warn!(%reason, "disconnecting clients, so that they move to other nodes");
+            }
+            // The quorum is among the nodes that an isolated node cannot reach.
+            let is_isolated = reason == Partition::Isolated;
+            let peers = self.nodes.peers().into_iter();
+            let targets = peers
+                .filter(|peer| (peer.reach == Reachability::Connected) != is_isolated)
+                .map(|peer| peer.node)
+                .collect();
+            let addresses = gateways(&self.meta.map(), &targets).unwrap_or_default();
+            self.broker.drain_connections(self.rate, addresses).await;
+            sleep(RELEASE_INTERVAL).await;
+        }
+    }
+
+    async fn follow_drains(&self) {
         let mut map = self.meta.watch();
         loop {
             if map

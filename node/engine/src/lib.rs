@@ -5,6 +5,7 @@ pub mod drain;
 mod engine;
 mod member;
 pub mod peers;
+mod repair;
 
 pub use self::{
     engine::{Engine, EngineConfig},

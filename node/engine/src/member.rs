@@ -39,6 +39,7 @@ impl Member {
         let meta = Meta::start(groups, Arc::clone(transport), Arc::clone(&nodes), config)?;
         owners.follow(meta.watch());
         control.register(Kind::Meta, meta.handler());
+        meta.start_link_checks(control);
         Ok(Self {
             nodes,
             meta,

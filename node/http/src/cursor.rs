@@ -19,6 +19,8 @@ use umbel_services::Services;
 const PLAIN: u8 = 1;
 /// First byte of an encrypted cursor.
 const ENCRYPTED: u8 = 2;
+/// First byte of a cursor that starts with the number of repairs.
+const REPAIRED: u8 = 3;
 /// An encrypted key is padded to a multiple of this, which hides its length.
 const BLOCK_BYTES: usize = 64;
 /// Marks the end of the key within its padding.
@@ -35,6 +37,8 @@ static PROCESS_KEY: LazyLock<[u8; 32]> = LazyLock::new(|| {
 tokio::task_local! {
     /// Set while a request of a scoped caller is handled, so that no list can forget it.
     static KEY: [u8; 32];
+    /// The number of repairs. A repair can undo what earlier pages showed, so it invalidates cursors.
+    static REPAIRS: u32;
 }
 
 /// Runs a request handler, with encrypted cursors if the caller has a device scope.
@@ -43,6 +47,7 @@ pub(crate) async fn with_cursor_encryption<T>(
     rights: &Permissions,
     handler: impl Future<Output = T>,
 ) -> T {
+    let handler = REPAIRS.scope(services.cluster.repair_count(), handler);
     if !rights.is_scoped() {
         return handler.await;
     }
@@ -68,8 +73,17 @@ pub(crate) fn decode(cursor: &str) -> Option<String> {
     String::from_utf8(key.to_vec()).ok()
 }
 
-/// Encrypts a cursor if the current caller has a device scope.
+/// Empty until the first repair.
+fn repair_prefix() -> Vec<u8> {
+    match REPAIRS.try_with(|count| *count) {
+        Ok(0) | Err(_) => Vec::new(),
+        Ok(count) => [[REPAIRED].as_slice(), &count.to_be_bytes()].concat(),
+    }
+}
+
+/// Adds the number of repairs to a cursor, and encrypts it if the current caller has a device scope.
 pub(crate) fn encrypt(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes = [repair_prefix(), bytes].concat();
     let Some((cipher, nonces)) = keys() else {
         return bytes;
     };
@@ -91,8 +105,14 @@ pub(crate) fn encrypt(mut bytes: Vec<u8>) -> Vec<u8> {
     [&[ENCRYPTED], nonce.as_slice(), &bytes].concat()
 }
 
-/// Reverses [`encrypt`]. A plain cursor is returned as it is.
-pub(crate) fn decrypt(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
+/// Reverses [`encrypt`]. `None` for a cursor from before the last repair.
+pub(crate) fn decrypt(bytes: Vec<u8>) -> Option<Vec<u8>> {
+    plaintext(bytes)?
+        .strip_prefix(repair_prefix().as_slice())
+        .map(<[u8]>::to_vec)
+}
+
+fn plaintext(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
     let Some((&mut ENCRYPTED, rest)) = bytes.split_first_mut() else {
         return Some(bytes);
     };
@@ -132,6 +152,15 @@ mod tests {
         let decoded = |secret| KEY.sync_scope(secret, || decode(&cursor));
         assert_eq!(decoded([7; 32]).as_deref(), Some("plant-door"));
         assert_eq!(decoded([8; 32]), None);
+    }
+
+    #[test]
+    fn a_repair_invalidates_earlier_cursors() {
+        for count in [0, 1] {
+            let cursor = REPAIRS.sync_scope(count, || encode("lamp"));
+            assert!(REPAIRS.sync_scope(count, || decode(&cursor)).is_some());
+            assert!(REPAIRS.sync_scope(count + 1, || decode(&cursor)).is_none());
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! S3-compatible storage: one object per file, accessed with presigned requests (Signature Version
 //! 4).
 
+mod large_objects;
+
 use std::{fmt, io, os::unix::fs::FileExt as _, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -17,6 +19,7 @@ use tokio::{
 use umbel_core::events::FileId;
 use umbel_web::{ResponseLimits, WebClient, WebResponse};
 
+pub use self::large_objects::MultipartUpload;
 use crate::{MediaError, folder::hour_of, metrics::BUCKET_FAILURES};
 
 /// Lifetime of a signature. Tolerates almost as much clock skew.
@@ -49,6 +52,12 @@ pub struct Bucket {
 impl fmt::Debug for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Bucket").field(&self.address.name()).finish()
+    }
+}
+
+impl fmt::Display for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "s3://{}/{}", self.address.name(), self.prefix)
     }
 }
 
@@ -90,6 +99,7 @@ impl Bucket {
 pub struct Client {
     bucket: Bucket,
     web: WebClient<Body>,
+    counts_failures: bool,
 }
 
 impl Client {
@@ -100,7 +110,23 @@ impl Client {
         } else {
             web
         };
-        Self { bucket, web }
+        Self {
+            bucket,
+            web,
+            counts_failures: true,
+        }
+    }
+
+    /// Keeps this client's failures out of the media metrics.
+    #[must_use]
+    pub const fn without_metrics(mut self) -> Self {
+        self.counts_failures = false;
+        self
+    }
+
+    fn error(&self, why: String) -> MediaError {
+        counter!(BUCKET_FAILURES).increment(self.counts_failures.into());
+        MediaError::Store(why)
     }
 
     fn full_key(&self, key: &str) -> String {
@@ -125,7 +151,7 @@ impl Client {
         let attempt = || (request(Method::GET, url.as_str()), empty_body());
         let answer = self.call(&attempt, response_bounds(bytes_max)).await?;
         if answer.is_cut {
-            return Err(store_error(format!("{key} exceeds {bytes_max} bytes")));
+            return Err(self.error(format!("{key} exceeds {bytes_max} bytes")));
         }
         Ok(answer.body)
     }
@@ -183,9 +209,9 @@ impl Client {
         };
         let answer = self.call(&attempt, response_bounds(bytes)).await?;
         if answer.is_cut || answer.body.len() != bytes {
-            return Err(store_error(
-                "the response does not match the requested byte range".to_owned(),
-            ));
+            return Err(
+                self.error("the response does not match the requested byte range".to_owned())
+            );
         }
         Ok(answer.body)
     }
@@ -215,7 +241,7 @@ impl Client {
             let (request, body) = attempt();
             let request = request
                 .body(body)
-                .map_err(|why| store_error(why.to_string()))?;
+                .map_err(|why| self.error(why.to_string()))?;
             let answer = self.web.call(request, bounds).await;
             let is_final = answer.as_ref().is_ok_and(|answer| !is_retryable(answer));
             match pauses.next() {
@@ -223,7 +249,7 @@ impl Client {
                 Some(_) | None => break answer,
             }
         };
-        let answer = answer.map_err(|unanswered| store_error(unanswered.detail))?;
+        let answer = answer.map_err(|unanswered| self.error(unanswered.detail))?;
         if answer.status.is_success() {
             return Ok(answer);
         }
@@ -231,10 +257,7 @@ impl Client {
         if answer.status == StatusCode::NOT_FOUND && code == "NoSuchKey" {
             return Err(MediaError::Gone);
         }
-        Err(store_error(format!(
-            "it answers {} {code}",
-            answer.status.as_u16()
-        )))
+        Err(self.error(format!("it answers {} {code}", answer.status.as_u16())))
     }
 }
 
@@ -288,11 +311,6 @@ fn response_bounds(bytes: usize) -> ResponseLimits {
     }
 }
 
-fn store_error(why: String) -> MediaError {
-    counter!(BUCKET_FAILURES).increment(1);
-    MediaError::Store(why)
-}
-
 #[cfg(test)]
 mod tests {
     use std::{
@@ -316,13 +334,15 @@ mod tests {
                 .lines()
                 .map(|line| line.unwrap().to_lowercase());
             let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+            let has = |text: &str| head.iter().any(|line| line.contains(text));
+            assert!(!has("partnumber=") || has("content-md5: "));
             let length = head
                 .iter()
                 .find_map(|line| line.strip_prefix("content-length: "));
             let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
             stream.read_exact(&mut body).unwrap();
             let response = format!(
-                "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{text}",
+                "HTTP/1.1 {status} X\r\nconnection: close\r\netag: e\r\ncontent-length: {}\r\n\r\n{text}",
                 text.len()
             );
             stream.get_mut().write_all(response.as_bytes()).unwrap();
@@ -332,6 +352,34 @@ mod tests {
         let tls = umbel_web::client_config(None, None).unwrap();
         let bucket = Bucket::new(&endpoint, ("media", "local"), false, ("key", "secret"), tls);
         (Client::new(bucket.unwrap()), server)
+    }
+
+    #[tokio::test]
+    async fn a_multipart_upload_fails_if_its_last_response_holds_an_error() {
+        let (client, server) = store(vec![
+            (200, "<UploadId>1</UploadId>"),
+            (200, ""),
+            (200, ""),
+            (200, "<Error><Code>InternalError</Code></Error>"),
+        ]);
+        let mut upload = client.begin_upload("backup").await.unwrap();
+        upload.write(&vec![0; (8 << 20) + 1]).await.unwrap();
+        let error = upload.complete().await.unwrap_err().to_string();
+        assert!(error.contains("InternalError"), "{error}");
+        let bodies = server.join().unwrap();
+        assert_eq!([bodies[1].len(), bodies[2].len()], [8 << 20, 1]);
+    }
+
+    #[tokio::test]
+    async fn a_listing_reads_all_pages() {
+        let (client, _server) = store(vec![
+            (
+                200,
+                "<Key>a-1</Key><NextContinuationToken>t</NextContinuationToken>",
+            ),
+            (200, "<KeyCount>1</KeyCount><Key>a-2</Key>"),
+        ]);
+        assert_eq!(client.list("a-").await.unwrap(), ["a-1", "a-2"]);
     }
 
     #[tokio::test]

@@ -19,7 +19,7 @@ mod upload;
 
 pub use self::{
     archive::{ArchiveError, AttachmentWriter, unpack},
-    bucket::{Bucket, Client as BucketClient},
+    bucket::{Bucket, Client as BucketClient, MultipartUpload},
     error::MediaError,
     store::{CHUNK_BYTES_MAX, Config, Environment, Media, PendingFile},
     upload::{StoredFile, Upload},

@@ -35,6 +35,7 @@ pub(crate) async fn send(
     key: &str,
     text: &MessageText,
 ) -> Result<(), DeliveryError> {
+    umbel_web::outbound::check().map_err(DeliveryError::permanent)?;
     let from = parse_mailbox(&server.from)?;
     let to = server.to.iter().map(|to| parse_mailbox(to));
     let mut to = to.collect::<Result<Vec<_>, _>>()?;

@@ -270,7 +270,7 @@ impl From<Refused> for ServiceError {
             },
             Refused::Unavailable => (
                 Kind::NoQuorum,
-                "the device's shard has no reachable owner: ownership is moving, or quorum is lost",
+                "the device's shard has no reachable owner: ownership is moving, or quorum is lost. Retry, or run `umbel ctl status`",
             ),
             Refused::StorageFull => (
                 Kind::StorageFull,

@@ -138,7 +138,7 @@ impl Services {
             alerts: AlertService::new(&catalog, &fleet, &sinks),
             devices: DeviceService::new(&fleet, &catalog, &clients),
             feed: FeedService::new(fleet.clone(), cluster.clone()),
-            history: HistoryService::new(cluster.clone()),
+            history: HistoryService::new(cluster.clone(), fleet.clone()),
             issuer: Arc::new(issuer),
             sites: SiteService::new(
                 settings.sites,

@@ -38,7 +38,7 @@ pub struct DecryptedSink {
 pub enum BridgePublishError {
     /// Permanent rejection.
     Refused(String),
-    /// A limit was reached. A retry may succeed soon.
+    /// A limit was reached, and retries did not help.
     Busy(String),
     /// The outcome is unknown: the message may have been published, or may be later.
     Unavailable(String),

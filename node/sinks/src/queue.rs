@@ -1,6 +1,7 @@
 //! The queue of one sink on this node: a write buffer in memory, the spool, and the dead letters.
 
 pub(crate) mod handover;
+pub(crate) mod receipt;
 
 use std::{
     io,
@@ -15,11 +16,9 @@ use tokio::{
     task::spawn_blocking,
     time::sleep,
 };
-use umbel_core::{
-    sinks::{OverflowPolicy, SpoolLimits},
-    streams::NotStored,
-};
+use umbel_core::sinks::{OverflowPolicy, SpoolLimits};
 
+use self::receipt::{Flushed, Receipt, RecordState};
 use crate::{
     host::{DiskHeadroom, Host},
     record::{Record, StoredDeadLetter},
@@ -58,8 +57,7 @@ pub(crate) struct Queue {
 struct Pending {
     frames: Vec<u8>,
     records: u64,
-    /// Set to `true` when the records are written. Dropped without that if the write fails.
-    is_written: watch::Sender<bool>,
+    flushed: watch::Sender<Option<Flushed>>,
 }
 
 enum Store {
@@ -73,13 +71,17 @@ struct Spools {
     dead: Spool,
 }
 
-/// Handle to wait until a record is written.
-pub(crate) struct Receipt(watch::Receiver<bool>);
-
-impl Receipt {
-    pub(crate) async fn wait(mut self) -> Result<(), NotStored> {
-        let written = self.0.wait_for(|is_written| *is_written).await;
-        written.map(drop).map_err(|_failed| NotStored)
+impl Spools {
+    /// Returns the size limit for new records. On a tight disk, new dead letters use up this space,
+    /// so that they evict no older ones.
+    fn waiting_limit(&mut self, bytes_max: u64, room: DiskHeadroom) -> u64 {
+        let dead_limit = limit(&mut self.dead, DEAD_BYTES_MAX.min(bytes_max), room);
+        let excess = if room == DiskHeadroom::Tight {
+            self.dead.waiting().1.saturating_sub(dead_limit)
+        } else {
+            0
+        };
+        limit(&mut self.waiting, bytes_max, room).saturating_sub(excess)
     }
 }
 
@@ -103,28 +105,39 @@ impl Queue {
 
     /// Buffers the record that `write` appends. Never blocks: records over a limit are dropped and
     /// counted.
-    pub(crate) fn push(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<Receipt, NotStored> {
+    pub(crate) fn push(self: &Arc<Self>, write: impl FnOnce(&mut Vec<u8>)) -> Receipt {
+        Receipt {
+            state: self.buffer(write),
+            queue: Arc::clone(self),
+        }
+    }
+
+    fn buffer(&self, write: impl FnOnce(&mut Vec<u8>)) -> RecordState {
         let mut pending = self.pending.lock();
         let before = pending.frames.len();
         if before >= PENDING_BYTES_MAX {
             drop(pending);
             self.stats.lost(LossReason::DiskSlow, 1);
-            return Err(NotStored);
+            let mut record = Vec::new();
+            write(&mut record);
+            return RecordState::Rejected(record);
         }
         frame::put(&mut pending.frames, write);
         if pending.frames.len() - before > RECORD_BYTES_MAX {
             pending.frames.truncate(before);
             drop(pending);
             self.stats.lost(LossReason::TooLarge, 1);
-            return Err(NotStored);
+            return RecordState::TooLarge;
         }
+
         pending.records += 1;
-        let receipt = Receipt(pending.is_written.subscribe());
+        let range = before + frame::OVERHEAD..pending.frames.len();
+        let state = RecordState::Buffered(range, pending.flushed.subscribe());
         drop(pending);
         if before == 0 {
             self.has_pending.notify_one();
         }
-        Ok(receipt)
+        state
     }
 
     /// Runs the flush and maintenance loops until the task is aborted.
@@ -152,17 +165,20 @@ impl Queue {
             let mut store = this.store.lock();
             let taken = std::mem::take(&mut *this.pending.lock());
             let mut unwritten = taken.records;
+            let mut rest = taken.frames.as_slice();
             let written = this.with_locked_spools(&mut store, |spools, room| {
                 unwritten = 0;
-                let (limits, spool) = (*this.limits.lock(), &mut spools.waiting);
-                let limit = limit(spool, limits.bytes_max, room);
-                let end = spool.end() + taken.records;
-                spool.append(&taken.frames, limit, limits.when_full)?;
-                // With free disk space, a drop is the overflow policy that the user has chosen.
-                Ok(spool.end() == end || room == DiskHeadroom::Plenty)
+                let limits = *this.limits.lock();
+                let limit = spools.waiting_limit(limits.bytes_max, room);
+                // The user's overflow policy is for a full spool. A filling disk rejects new records.
+                let when_full = (room == DiskHeadroom::Plenty).then_some(limits.when_full);
+                spools.waiting.append_prefix(&mut rest, limit, when_full)
             });
             this.stats.lost(LossReason::DiskError, unwritten);
-            taken.is_written.send_replace(matches!(written, Ok(true)));
+            taken.flushed.send_replace(Some(Flushed {
+                accepted: taken.frames.len() - rest.len(),
+                rejected: rest.to_vec(),
+            }));
             this.has_records.notify_one();
             written
         });
@@ -179,9 +195,13 @@ impl Queue {
                 for spool in [&mut *waiting, &mut *dead] {
                     // A small backlog stays: it was acknowledged, and dropping it frees little space.
                     let least = segment_bytes(limits.bytes_max);
-                    let (_, backlog_bytes) = spool.waiting();
-                    if backlog_bytes > least {
-                        spool.shrink(least, OverflowPolicy::DropOldest)?;
+                    while spool.waiting().1 > least
+                        && matches!(
+                            queue.host.disk_headroom(),
+                            DiskHeadroom::Short | DiskHeadroom::None
+                        )
+                    {
+                        spool.drop_oldest_segment()?;
                     }
                     let limit = limit(spool, limits.bytes_max, room);
                     spool.shrink(limit, OverflowPolicy::DropNewest)?;
@@ -235,6 +255,11 @@ impl Queue {
             }
             let bytes_max = DEAD_BYTES_MAX.min(queue.limits.lock().bytes_max);
             let limit = limit(&mut spools.dead, bytes_max, room);
+            let limit = if room == DiskHeadroom::Tight {
+                bytes_max
+            } else {
+                limit
+            };
             let kept = spools
                 .dead
                 .append(&frames, limit, OverflowPolicy::DropOldest);
@@ -329,7 +354,10 @@ impl Queue {
         let closed = spawn_blocking(move || {
             *self.store.lock() = Store::Closed;
             // A deleted sink must not make publishers send their messages again.
-            self.pending.lock().is_written.send_replace(true);
+            self.pending
+                .lock()
+                .flushed
+                .send_replace(Some(Flushed::default()));
         });
         if let Err(panic) = closed.await {
             tracing::error!(%panic, "cannot close a spool");

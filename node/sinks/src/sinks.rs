@@ -25,7 +25,7 @@ use umbel_core::{
     ids::Name,
     message::Message,
     sinks::{DeadLetter, Sink, State, Status, Target},
-    streams::{NotStored, SinkPort, SpoolFuture, StreamOutput},
+    streams::{SinkPort, SpoolFuture, StreamOutput},
     supervision::{critical, restarting},
 };
 
@@ -34,14 +34,15 @@ use crate::{
     delivery::Delivery,
     format,
     host::Host,
-    queue::{Queue, Receipt, handover::Backlog},
+    queue::{
+        Queue,
+        handover::Backlog,
+        receipt::{Receipt, wait_for_all},
+    },
     record::{Body, Record, RecordId, StoredDeadLetter, put_message, put_report},
     stats::Stats,
 };
 
-/// Maximum time that a publisher waits for a stalled disk before its message is rejected. The
-/// record is still written afterward.
-const SPOOL_WRITE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Size limit of a dead letter's payload in listings.
 const SHOWN_BYTES_MAX: usize = 2 << 10;
 /// Each test of a Kafka sink starts several threads.
@@ -380,7 +381,7 @@ impl Sinks {
                 .queue
                 .push(|out| put_message(out, self.id(), message))
         };
-        Ok(spooled(vec![receipt]).expect("there is one receipt"))
+        Ok(wait_for_all(vec![receipt]))
     }
 }
 
@@ -423,18 +424,6 @@ fn folder(name: &Name, created: u64) -> String {
     format!("{name}{SEPARATOR}{created}")
 }
 
-fn spooled(receipts: Vec<Result<Receipt, NotStored>>) -> Option<SpoolFuture> {
-    if receipts.is_empty() {
-        return None;
-    }
-    Some(Box::pin(async move {
-        let written = async {
-            for receipt in receipts {
-                receipt?.wait().await?;
-            }
-            Ok(())
-        };
-        let written = timeout(SPOOL_WRITE_TIMEOUT, written).await;
-        written.unwrap_or(Err(NotStored))
-    }))
+fn spooled(receipts: Vec<Receipt>) -> Option<SpoolFuture> {
+    (!receipts.is_empty()).then(|| wait_for_all(receipts))
 }

@@ -1,6 +1,7 @@
 //! Reads a backup file shard by shard, and checks its structure and checksums.
 
 use std::{
+    collections::BTreeSet,
     fs::File,
     io::{self, BufReader, Cursor, Read},
     path::Path,
@@ -10,13 +11,15 @@ use anyhow::{Result, bail, ensure};
 use umbel_core::ids::ShardId;
 use umbel_services::backup::{
     WrappedKey,
-    format::{Checksum, End, FileHeader, Frame, Manifest, Reader, ShardEnd},
+    encryption::Decryptor,
+    format::{Checksum, End, FileHeader, Frame, Manifest, Omission, Reader, ShardEnd},
 };
 
-type Frames = Reader<BufReader<File>>;
+type Frames<R> = Reader<Decryptor<R>>;
 
-pub(super) struct Archive {
-    frames: Frames,
+pub(super) struct Archive<R = Box<dyn Read + Send>> {
+    frames: Frames<R>,
+    pub(super) is_encrypted: bool,
     pub(super) manifest: Manifest,
     /// The catalog's encryption key. It precedes the first shard.
     pub(super) key: Option<WrappedKey>,
@@ -26,24 +29,47 @@ pub(super) struct Archive {
     next: Option<Frame>,
     history_files: u64,
     media_files: u64,
-    damaged: Vec<String>,
+    firmware_files: u64,
+    /// The origin and the path of each damaged history file.
+    pub(super) damaged: Vec<(u64, String)>,
+    pub(super) omitted_shards: Vec<u16>,
+    pub(super) omitted_files: Vec<Omission>,
+    /// The nodes that owned a shard.
+    pub(super) owners: BTreeSet<u64>,
 }
 
 impl Archive {
-    pub(super) fn open(path: &Path) -> Result<Self> {
-        let mut frames = Reader::open(BufReader::new(File::open(path)?))?;
+    /// The path `-` is standard input.
+    pub(super) fn open(path: &Path, passphrase: Option<&str>) -> Result<Self> {
+        if path == Path::new("-") {
+            return Self::new(Box::new(io::stdin()), passphrase);
+        }
+        Self::new(Box::new(BufReader::new(File::open(path)?)), passphrase)
+    }
+}
+
+impl<R: Read> Archive<R> {
+    pub(super) fn new(input: R, passphrase: Option<&str>) -> Result<Self> {
+        let input = Decryptor::open(input, passphrase)?;
+        let is_encrypted = input.is_encrypted();
+        let mut frames = Reader::open(input)?;
         let Frame::Manifest(manifest) = frames.next()? else {
             bail!("there is no manifest");
         };
         Ok(Self {
             frames,
+            is_encrypted,
             manifest,
             key: None,
             shards: 0,
             next: None,
             history_files: 0,
             media_files: 0,
+            firmware_files: 0,
             damaged: Vec::new(),
+            omitted_shards: Vec::new(),
+            omitted_files: Vec::new(),
+            owners: BTreeSet::new(),
         })
     }
 
@@ -65,6 +91,7 @@ impl Archive {
                         is_catalog || header.shard == self.shards,
                         "shard {shard} is out of order"
                     );
+                    self.owners.insert(header.node);
                     let mut snapshot = Snapshot::new(&mut self.frames);
                     let outcome = read(shard, &mut snapshot);
                     if snapshot.finish()? {
@@ -73,7 +100,12 @@ impl Archive {
                     }
                 },
                 Frame::Key(key) if self.shards == 0 => self.key = Some(key),
-                frame @ (Frame::File(_) | Frame::End(_)) => {
+                Frame::Omitted(Omission::Shard(shard)) => {
+                    ensure!(shard == self.shards, "shard {shard} is out of order");
+                    self.omitted_shards.push(shard);
+                    self.shards += 1;
+                },
+                frame @ (Frame::File(_) | Frame::Omitted(_) | Frame::End(_)) => {
                     let found = self.shards;
                     ensure!(found == expected, "it has {found} of {expected} shards");
                     self.next = Some(frame);
@@ -96,7 +128,16 @@ impl Archive {
         mut read: impl FnMut(&FileHeader, &mut dyn Read) -> Result<T>,
         mut finish: impl FnMut(T, bool) -> Result<()>,
     ) -> Result<()> {
-        while let Some(Frame::File(header)) = &self.next {
+        loop {
+            while let Some(Frame::Omitted(omission)) = &self.next {
+                if self.omitted_files.last() != Some(omission) {
+                    self.omitted_files.push(omission.clone());
+                }
+                self.next = Some(self.frames.next()?);
+            }
+            let Some(Frame::File(header)) = &self.next else {
+                break;
+            };
             let mut contents = Snapshot::new(&mut self.frames);
             let outcome = read(header, &mut contents);
             let is_complete = contents.finish()?;
@@ -104,8 +145,9 @@ impl Archive {
             match header {
                 FileHeader::History { .. } => self.history_files += u64::from(is_complete),
                 FileHeader::Media(_) => self.media_files += u64::from(is_complete),
+                FileHeader::Firmware(_) => self.firmware_files += u64::from(is_complete),
                 FileHeader::Damaged { origin, path } => {
-                    self.damaged.push(format!("{path} of node {origin}"));
+                    self.damaged.push((*origin, path.clone()));
                 },
             }
             self.next = Some(self.frames.next()?);
@@ -123,41 +165,49 @@ impl Archive {
         self.read_files(|_, _| Ok(()), |(), _| Ok(()))
     }
 
-    /// Describes the files that were read, as further lines of a summary.
-    pub(super) fn describe_files(&self) -> String {
-        let Self {
-            manifest,
-            history_files,
-            media_files,
-            damaged,
-            ..
-        } = self;
-        let history = manifest
-            .extras
-            .history
-            .then(|| format!("\nHistory files: {history_files}"));
-        let media = manifest
-            .extras
-            .media
-            .then(|| format!("\nMedia files: {media_files}"));
-        let damaged = damaged
-            .iter()
-            .map(|file| format!("\nNOT INCLUDED: the damaged history file {file}"));
-        history.into_iter().chain(media).chain(damaged).collect()
+    /// Describes the files that were read and the data that is missing, as further lines of a summary.
+    pub(super) fn describe_contents(&self) -> String {
+        let extras = self.manifest.extras;
+        let mut lines = vec![String::new()];
+        for (kind, is_included, count) in [
+            ("History", extras.history, self.history_files),
+            ("Media", extras.media, self.media_files),
+            ("Firmware", extras.firmware, self.firmware_files),
+        ] {
+            lines.extend(is_included.then(|| format!("{kind} files: {count}")));
+        }
+
+        if !self.omitted_shards.is_empty() {
+            lines.push(format!(
+                "NOT INCLUDED: the unavailable shards {:?}",
+                self.omitted_shards
+            ));
+        }
+        for (origin, path) in &self.damaged {
+            lines.push(format!(
+                "NOT INCLUDED: the damaged history file {path} of node {origin}"
+            ));
+        }
+        lines.extend(self.omitted_files.iter().map(|omission| match omission {
+            Omission::Shard(shard) => format!("NOT INCLUDED: shard {shard}"),
+            Omission::Files(node) => format!("NOT INCLUDED: some or all files of node {node}"),
+            Omission::Firmware(name) => format!("NOT INCLUDED: the file of the artifact {name}"),
+        }));
+        lines.join("\n")
     }
 }
 
 /// The parts of one shard or file as a stream. The stream also ends at an error, which [`Self::finish`] returns.
-struct Snapshot<'a> {
-    frames: &'a mut Frames,
+struct Snapshot<'a, R> {
+    frames: &'a mut Frames<R>,
     part: Cursor<Vec<u8>>,
     checksum: Checksum,
     /// Set at the end: `true` if the snapshot is complete, `false` if it was abandoned.
     end: Option<Result<bool>>,
 }
 
-impl<'a> Snapshot<'a> {
-    fn new(frames: &'a mut Frames) -> Self {
+impl<'a, R: Read> Snapshot<'a, R> {
+    fn new(frames: &'a mut Frames<R>) -> Self {
         Self {
             frames,
             part: Cursor::default(),
@@ -187,6 +237,7 @@ impl<'a> Snapshot<'a> {
             | Frame::Key(_)
             | Frame::Shard(_)
             | Frame::File(_)
+            | Frame::Omitted(_)
             | Frame::End(_) => {
                 bail!("a shard or file is truncated")
             },
@@ -204,7 +255,7 @@ impl<'a> Snapshot<'a> {
     }
 }
 
-impl Read for Snapshot<'_> {
+impl<R: Read> Read for Snapshot<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.part.read(buffer)?;

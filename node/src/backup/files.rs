@@ -1,19 +1,27 @@
-//! Restores history and media files. The new node gets those of all former nodes.
+//! Restores history, media and firmware files. The new node gets those of all former nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Read},
     path::PathBuf,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::{Context as _, Result};
 use umbel_core::events::FileId;
 use umbel_history::FilePath;
-use umbel_services::{backup::format::FileHeader, history::ArchiveBucket};
+use umbel_services::{
+    artifacts::Files,
+    backup::format::{FileHeader, Manifest},
+    history::ArchiveBucket,
+};
 
 use super::archive::Archive;
 use crate::config::Config;
+
+/// Allows for the clocks of the node that made the backup and of the node that wrote a file.
+const CLOCK_SKEW_MAX: Duration = Duration::from_mins(10);
 
 /// Gives each store of the former cluster its own directory.
 struct HistoryStores {
@@ -23,25 +31,51 @@ struct HistoryStores {
 
 impl HistoryStores {
     /// `source` identifies the history that the file comes from.
-    fn create(&mut self, source: &str, path: &str) -> io::Result<(File, PathBuf)> {
+    fn locate(&mut self, source: &str, path: &str) -> io::Result<FilePath> {
         let (mut path, next) = (FilePath::parse(path)?, self.numbers.len() as u64);
         let number = self.numbers.entry((source.to_owned(), path.restored));
         path.restored = Some(*number.or_insert(next));
-        Ok((path.create(&self.root)?, path.resolve(&self.root)))
+        Ok(path)
     }
 
-    /// Returns the number of files.
-    async fn download(&mut self, bucket: &ArchiveBucket, archives: &[String]) -> Result<u64> {
+    /// Adds the archived files that the backup lacks or has an older version of. Returns their number.
+    ///
+    /// They join the store of their origin. Its day files remember which journals they contain, so no
+    /// record appears twice.
+    async fn download(&mut self, bucket: &ArchiveBucket, manifest: &Manifest) -> Result<u64> {
+        let names = manifest.history_archives.iter();
+        let mut sources: BTreeMap<_, _> = names.map(|name| (name, name.clone())).collect();
+        for origin in &manifest.histories {
+            sources.extend(
+                origin
+                    .archive
+                    .as_ref()
+                    .map(|name| (name, origin.node.to_string())),
+            );
+        }
+        let unchanged_before =
+            UNIX_EPOCH + Duration::from_millis(manifest.created_at).saturating_sub(CLOCK_SKEW_MAX);
+
         let mut count = 0;
-        for name in archives {
+        for (name, source) in sources {
             for (path, file) in &bucket.index(name).await?.files {
-                let (target, _) = self.create(name, path)?;
-                bucket.download(name, (path, file), target).await?;
-                count += 1;
+                let target = self.locate(&source, path)?;
+                if file.source.modified >= unchanged_before || !target.resolve(&self.root).exists()
+                {
+                    bucket
+                        .download(name, (path, file), target.create(&self.root)?)
+                        .await?;
+                    count += 1;
+                }
             }
         }
         Ok(count)
     }
+}
+
+fn create(path: PathBuf) -> io::Result<(File, PathBuf)> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    Ok((File::create(&path)?, path))
 }
 
 /// Reads the rest of the backup, and returns lines for the summary. Restores only the `referenced`
@@ -58,11 +92,13 @@ pub(super) async fn restore(
     };
     let write = |header: &FileHeader, contents: &mut dyn Read| {
         let (mut file, path) = match header {
-            FileHeader::History { origin, path } => history.create(&origin.to_string(), path)?,
+            FileHeader::History { origin, path } => {
+                let path = history.locate(&origin.to_string(), path)?;
+                (path.create(&history.root)?, path.resolve(&history.root))
+            },
+            FileHeader::Firmware(digest) => create(Files::new(&config.node.data_dir).path(digest))?,
             FileHeader::Media(id) if referenced.contains(id) => {
-                let path = config.events.media.path_of(*id);
-                path.parent().map_or(Ok(()), fs::create_dir_all)?;
-                (File::create(&path)?, path)
+                create(config.events.media.path_of(*id))?
             },
             FileHeader::Media(_) | FileHeader::Damaged { .. } => return Ok(None),
         };
@@ -75,7 +111,7 @@ pub(super) async fn restore(
             .map_or(Ok(()), fs::remove_file)?)
     })?;
 
-    let mut lines = vec![archive.describe_files()];
+    let mut lines = vec![archive.describe_contents()];
     let missing = referenced
         .iter()
         .filter(|id| !config.events.media.path_of(**id).exists());
@@ -90,15 +126,13 @@ pub(super) async fn restore(
         .and_then(|history| history.archive.clone())
     {
         let bucket = ArchiveBucket::new(bucket);
-        let count = history
-            .download(&bucket, &archive.manifest.history_archives)
-            .await;
+        let count = history.download(&bucket, &archive.manifest).await;
         let count = count.context(
             "cannot read the history archive; to restore without it, set `history.archive = false`",
         )?;
         lines.push(format!("History files from S3: {count}"));
     }
-    if !history.numbers.is_empty() || !referenced.is_empty() {
+    if !history.numbers.is_empty() || !referenced.is_empty() || archive.manifest.extras.firmware {
         // Much faster than one sync for each file and directory.
         rustix::fs::syncfs(folder)?;
     }

@@ -15,6 +15,7 @@
 mod archive;
 mod command;
 mod files;
+mod history_gaps;
 mod restore;
 mod save;
 mod unfinished;
@@ -22,14 +23,20 @@ mod verify;
 pub(crate) mod versions;
 
 use anyhow::{Context as _, Result};
+use umbel_ctl::output::{print_error, print_line};
 
 pub(crate) use self::restore::restore;
 use crate::cli::BackupArgs;
 
-/// Runs `umbel backup` and returns a summary for the user.
-pub(crate) async fn run(args: &BackupArgs) -> Result<String> {
-    match &args.verify {
-        Some(file) => verify::verify(file, args.passphrase_file.as_deref()),
-        None => save::save(args, args.out.as_ref().context("--out is required")?).await,
+/// Runs `umbel backup` and prints its summary.
+pub(crate) async fn run(args: &BackupArgs) -> Result<()> {
+    if let Some(file) = &args.verify {
+        return print_line(verify::verify(file, args.passphrase_file.as_deref())?);
+    }
+    let out = args.out.as_deref().context("--out is required")?;
+    if matches!(out.to_str(), Some("-" | "/dev/stdout")) {
+        save::to_stdout(args).await.map(print_error)
+    } else {
+        print_line(save::to_file(args, out).await?)
     }
 }

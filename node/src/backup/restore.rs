@@ -12,21 +12,24 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use tokio::sync::mpsc;
 use umbel_actors::{ports::Clock as _, relocate_media};
-use umbel_cluster::meta::restore_encryption_key;
+use umbel_cluster::meta::{CatalogStore, restore_encryption_key};
 use umbel_core::{
-    catalog::Kind,
+    catalog::{Catalog, Kind},
     cluster::Release,
     events::FileId,
     ids::{NodeId, ShardId},
     time::Timestamp,
 };
-use umbel_services::backup::read_passphrase;
+use umbel_services::{
+    artifacts::Files,
+    backup::{format::Manifest, read_passphrase},
+};
 use umbel_storage::{Ledger, Write, snapshot};
 
 use super::{
     archive::Archive,
     command::{RowBatch, commit},
-    files, unfinished, versions,
+    files, history_gaps, unfinished, versions,
 };
 use crate::{cli::RestoreArgs, clock::SystemClock, compose::OfflineStore, config::Config, datadir};
 
@@ -48,32 +51,31 @@ struct RestoreSummary {
 
 /// Restores the cluster and returns a summary for the user.
 pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<String> {
+    let mut config = Box::new(config.clone());
+    if args.drill {
+        config.isolate_for_drill();
+    }
+    let config = config.as_ref();
     let folder = &config.node.data_dir;
-    datadir::check_complete(folder)?;
-    ensure!(
-        datadir::is_empty(folder).with_context(|| folder.display().to_string())?,
-        "{} is not empty; a backup is restored into an empty folder",
-        folder.display()
-    );
-    let shown = || args.input.display().to_string();
-    let mut archive = Archive::open(&args.input).with_context(shown)?;
-    let shards = archive.manifest.shards;
-    ensure!(
-        shards == config.cluster.shards,
-        "the backup has {shards} shards and the configuration says {}: set `cluster.shards = {shards}`",
-        config.cluster.shards,
-    );
+    check_folder(folder)?;
     let passphrase = args.passphrase_file.as_deref().map(read_passphrase);
     let passphrase = passphrase.transpose()?;
+    let shown = || args.input.display().to_string();
+    let mut archive = Archive::open(&args.input, passphrase.as_deref()).with_context(shown)?;
+    check_manifest(&archive.manifest, config)?;
+
     // A partial restore must never be started, even if this process crashes.
     datadir::begin_restore(folder).with_context(|| folder.display().to_string())?;
     let restored = async {
+        if args.drill {
+            datadir::mark_drill(folder)?;
+        }
         let store = OfflineStore::bootstrap(config).await?;
         let restored = fill(&store, &mut archive, config, args, passphrase.as_deref()).await;
         store.close().await;
         restored
     };
-    let restored = match restored.await {
+    let restored = match Box::pin(restored).await {
         Ok(restored) => restored,
         Err(error) => {
             // The directory was empty before the restore.
@@ -83,6 +85,44 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
         },
     };
     datadir::end_restore(folder).with_context(|| folder.display().to_string())?;
+    Ok(summarize(&restored, &archive.manifest, args, folder))
+}
+
+fn check_folder(folder: &Path) -> Result<()> {
+    let shown = folder.display();
+    datadir::check_complete(folder)?;
+    ensure!(
+        datadir::is_empty(folder).with_context(|| shown.to_string())?,
+        "{shown} is not empty; a backup is restored into an empty folder"
+    );
+    ensure!(
+        !datadir::is_in_use(folder),
+        "{shown} is in use: stop the node, or restart it in maintenance mode"
+    );
+    Ok(())
+}
+
+fn check_manifest(manifest: &Manifest, config: &Config) -> Result<()> {
+    let shards = manifest.shards;
+    ensure!(
+        shards == config.cluster.shards,
+        "the backup has {shards} shards and the configuration says {}: set `cluster.shards = {shards}`",
+        config.cluster.shards,
+    );
+    let rows = manifest.row_release.as_ref().unwrap_or(&manifest.release);
+    ensure!(
+        config.cluster.hold_release.is_none() || Release::parse(rows) < Some(Release::THIS),
+        "the backup has the formats of release {rows}, so no rollback is possible: remove `cluster.hold_release`"
+    );
+    Ok(())
+}
+
+fn summarize(
+    restored: &RestoreSummary,
+    manifest: &Manifest,
+    args: &RestoreArgs,
+    folder: &Path,
+) -> String {
     let versions = match restored.skipped {
         Some(skipped) => format!(
             "Shadow versions and catalog revisions are raised by {skipped}, so that devices accept new deltas"
@@ -91,7 +131,7 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
             "Shadow versions continue where this backup of release {} ends: if the cluster served \
              devices after the backup, they may ignore new deltas, so empty the folder and restore again \
              with --raise-versions",
-            archive.manifest.release
+            manifest.release
         ),
     };
     let keys = if restored.has_keys {
@@ -101,15 +141,23 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
          backup has none, or --passphrase-file is missing. For the same reason, apply the secrets of \
          sinks, channels and authorizers again, and replace the tokens that sign AWS calls."
     };
-    let created_at = Timestamp::from_millis(archive.manifest.created_at);
-    Ok(format!(
-        "{} rows of {shards} shards are in {}. {versions}.{keys}{}\n\n{}\n\n\
-         Start the node, then add other nodes with `umbel ctl token create`",
+    let next = if args.drill {
+        "This is a drill: the node runs alone and contacts no outside system, so it has no data from S3. \
+         Start it, check its data, then delete the folder"
+    } else {
+        "The node will use the sinks, channels and site links of the backup. If the original cluster still runs, \
+         empty the folder and restore again with --drill.\n\n\
+         Start the node, then add other nodes with `umbel ctl token create`"
+    };
+    let shards = manifest.shards;
+    let created_at = Timestamp::from_millis(manifest.created_at);
+    format!(
+        "{} rows of {shards} shards are in {}. {versions}.{keys}{}\n\n{}\n\n{next}",
         restored.rows,
         folder.display(),
         restored.files,
         warnings(created_at, &restored.unfinished, args.hold),
-    ))
+    )
 }
 
 /// Describes what the restore undoes and what it can repeat.
@@ -161,6 +209,14 @@ async fn fill(
         restored.rows += rows;
         referenced.extend(media);
     }
+    ensure!(
+        args.partial || archive.omitted_shards.is_empty(),
+        "the backup lacks the shards {:?}: restore a complete backup, or add --partial to start them empty",
+        archive.omitted_shards
+    );
+    versions::seed_omitted_shards(&ledger, &archive.omitted_shards).await?;
+    // An encrypted backup lacks the key only if the cluster had none.
+    restored.has_keys = archive.is_encrypted;
     if let (Some(wrapped), Some(passphrase)) = (&archive.key, passphrase) {
         restore_encryption_key(ledger.as_ref(), &wrapped.decrypt(passphrase)?).await?;
         restored.has_keys = true;
@@ -176,18 +232,42 @@ async fn fill(
     }
     // The hold must be newer than the backup's commands, even if this machine's clock is behind.
     let catalog = store.catalog(now.max(created_at))?;
-    let artifacts = catalog.read(|catalog| catalog.snapshot(Kind::Artifact));
-    if !artifacts.is_empty() {
-        let names: Vec<_> = artifacts.iter().map(|(name, _)| name.as_str()).collect();
-        restored.files += "\nA backup has no firmware files. Devices cannot download these artifacts until you \
-                           run `umbel ctl artifact upload` again: ";
-        restored.files += &names.join(", ");
+    if let Some(history) = &config.history {
+        restored.files +=
+            &history_gaps::record(&ledger, archive, &history.store, now.max(created_at)).await?;
     }
+    restored.files += &check_firmware(&catalog, &config.node.data_dir).await?;
     restored.unfinished = unfinished::list(&ledger, &catalog)?;
     if args.hold {
         unfinished::hold(&catalog).await?;
     }
     Ok(restored)
+}
+
+/// Returns a line that names the artifacts without a file, if there are any.
+async fn check_firmware(store: &CatalogStore, folder: &Path) -> Result<String> {
+    let catalog = store.read(Catalog::clone);
+    let files = Files::new(folder);
+    let mut missing = Vec::new();
+    for (name, _) in catalog.list(Kind::Artifact, None) {
+        if catalog
+            .artifact(name)
+            .is_some_and(|artifact| files.path(&artifact.sha256).exists())
+        {
+            // Creates the key that signs download URLs, unless the passphrase has restored it.
+            store.encryption_key().await?;
+        } else {
+            missing.push(name.as_str());
+        }
+    }
+    if missing.is_empty() {
+        return Ok(String::new());
+    }
+    Ok(format!(
+        "\nThe backup lacks firmware files. Devices cannot download these artifacts until you \
+         run `umbel ctl artifact upload` again: {}",
+        missing.join(", ")
+    ))
 }
 
 /// Creates an unlinked file, which does not outlive the process.

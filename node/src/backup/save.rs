@@ -1,96 +1,165 @@
-//! `umbel backup`: downloads and verifies a backup. The file gets its final name only when it is
-//! complete.
+//! `umbel backup`: downloads a backup, and verifies it on the way. A file gets its final name only
+//! when it is complete.
 
 use std::{
-    fs::{self, OpenOptions},
-    io::{BufWriter, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
+    fs::{self, File},
+    io::{self, BufWriter, Cursor, IsTerminal as _, Read, Write as _},
+    os::{fd::AsFd as _, unix::fs::OpenOptionsExt as _},
     path::Path,
 };
 
 use anyhow::{Context as _, Result, ensure};
 use http_body_util::BodyExt as _;
+use hyper::body::{Bytes, Incoming};
 use serde_json::json;
+use tokio::{runtime::Handle, task::spawn_blocking};
 use umbel_ctl::{commands::client::Client, progress::Progress};
-use umbel_services::backup::{format::FormatError, read_passphrase};
+use umbel_services::backup::{encryption::Encryptor, format::Extras, read_passphrase};
 
 use super::archive::Archive;
 use crate::cli::BackupArgs;
 
-/// Writes the backup and returns a summary for the user.
-pub(super) async fn save(args: &BackupArgs, out: &Path) -> Result<String> {
+/// Returns a summary for the user.
+pub(super) async fn to_file(args: &BackupArgs, out: &Path) -> Result<String> {
     ensure!(!out.exists(), "{} exists already", out.display());
     let draft = out.with_extension("draft");
-    let written = download(args, &draft).await;
-    let checked = match (written, check(&draft, args)) {
-        (Ok(bytes), checked) => checked.map(|archive| (bytes, archive)),
-        // The cluster's abort reason is more useful than the connection error.
-        (Err(_), Err(told)) if matches!(told.downcast_ref(), Some(FormatError::Aborted(_))) => {
-            Err(told)
-        },
-        (Err(error), _) => Err(error),
-    };
-    match checked {
-        Ok((bytes, archive)) => {
-            let (shards, files) = (archive.manifest.shards, archive.describe_files());
-            fs::rename(&draft, out).with_context(|| out.display().to_string())?;
-            Ok(format!(
-                "{}: {shards} shards, {bytes} bytes{files}",
-                out.display()
-            ))
-        },
-        Err(error) => {
-            // Remove the partial file, which is useless and could interfere with the next backup.
-            drop(fs::remove_file(&draft));
-            Err(error)
-        },
-    }
-}
-
-async fn download(args: &BackupArgs, draft: &Path) -> Result<u64> {
     let shown = || draft.display().to_string();
-    let client = Client::from_args(&args.connection)?;
-    let passphrase = args.passphrase_file.as_deref().map(read_passphrase);
-    let wish = passphrase.transpose()?;
-    let wish = wish.map(|passphrase| json!({ "passphrase": passphrase }).to_string());
-    let path = ["api", "v1", "cluster", "backup"];
-    let flags = [("history", args.history), ("media", args.media)];
-    let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
-    let query: Vec<_> = flags.map(|(name, _)| (name, "true".to_owned())).collect();
-    let mut body = client.stream(&path, &query, wish).await?;
     // The file holds all device data, so only its owner may read it.
-    let file = OpenOptions::new()
+    let file = File::options()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(0o600)
-        .open(draft)
+        .open(&draft)
         .with_context(shown)?;
-    let (mut file, mut bytes) = (BufWriter::new(file), 0);
-    let mut progress = Progress::start();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.context("the connection was lost: start the backup again")?;
-        if let Some(data) = frame.data_ref() {
-            file.write_all(data).with_context(shown)?;
-            bytes += data.len() as u64;
-            progress.update(format_args!("downloaded {} KiB", bytes / 1024));
-        }
+
+    let saved = download(args, file.try_clone()?, shown())
+        .await
+        .and_then(|summary| {
+            file.sync_all().with_context(shown)?;
+            fs::rename(&draft, out).with_context(|| out.display().to_string())?;
+            Ok(format!("{}: {summary}", out.display()))
+        });
+    if saved.is_err() {
+        drop(fs::remove_file(&draft));
     }
-    file.flush().with_context(shown)?;
-    file.get_ref().sync_all().with_context(shown)?;
-    Ok(bytes)
+    saved
 }
 
-/// Checks the structure and checksums of the file.
-fn check(draft: &Path, args: &BackupArgs) -> Result<Archive> {
-    let mut archive = Archive::open(draft).with_context(|| draft.display().to_string())?;
-    while archive.next_shard(|_, _| Ok(()))?.is_some() {}
-    archive.check_files()?;
-    let extras = archive.manifest.extras;
+/// Returns a summary for the user.
+pub(super) async fn to_stdout(args: &BackupArgs) -> Result<String> {
     ensure!(
-        (extras.history, extras.media) == (args.history, args.media),
-        "the node runs release {}, which cannot back up history or media: upgrade it",
-        archive.manifest.release
+        !io::stdout().is_terminal(),
+        "standard output is a terminal, which would damage the backup: redirect it, and run `kubectl exec` without -t"
     );
-    Ok(archive)
+    let output = io::stdout().as_fd().try_clone_to_owned()?;
+    download(args, output.into(), "standard output".to_owned()).await
+}
+
+async fn download(args: &BackupArgs, output: File, output_name: String) -> Result<String> {
+    let client = Client::from_args(&args.connection)?;
+    let passphrase = args
+        .passphrase_file
+        .as_deref()
+        .map(read_passphrase)
+        .transpose()?;
+    let encryptor = passphrase
+        .as_deref()
+        .filter(|_| args.encrypt)
+        .map(Encryptor::new)
+        .transpose()?;
+
+    let request = passphrase.map(|passphrase| json!({ "passphrase": passphrase }).to_string());
+    let path = ["api", "v1", "cluster", "backup"];
+    let flags = [
+        ("history", args.history),
+        ("media", args.media),
+        ("firmware", args.firmware),
+        ("partial", args.partial),
+    ];
+    let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
+    let query: Vec<_> = flags.map(|(name, _)| (name, "true".to_owned())).collect();
+    let download = Download {
+        body: client.stream(&path, &query, request).await?,
+        unread: Cursor::default(),
+        encryptor,
+        output: BufWriter::new(output),
+        output_name,
+        bytes: 0,
+        progress: Progress::start(),
+    };
+
+    let extras = Extras {
+        history: args.history,
+        media: args.media,
+        firmware: args.firmware,
+    };
+    spawn_blocking(move || download.run(extras)).await?
+}
+
+/// A response that is copied to the output while it is read. Blocks.
+struct Download {
+    body: Incoming,
+    unread: Cursor<Bytes>,
+    encryptor: Option<Encryptor>,
+    output: BufWriter<File>,
+    output_name: String,
+    bytes: u64,
+    progress: Progress,
+}
+
+impl Download {
+    fn run(mut self, extras: Extras) -> Result<String> {
+        let mut archive = Archive::new(&mut self, None)?;
+        ensure!(
+            archive.manifest.extras == extras,
+            "the node runs release {}, which cannot back up the requested files: upgrade it",
+            archive.manifest.release
+        );
+        while archive.next_shard(|_, _| Ok(()))?.is_some() {}
+        archive.check_files()?;
+        let shards = archive.manifest.shards;
+        let contents = archive.describe_contents();
+
+        if let Some(encryptor) = self.encryptor.take() {
+            self.write(&encryptor.finish())?;
+        }
+        self.output.flush().context(self.output_name)?;
+        Ok(format!("{shards} shards, {} bytes{contents}", self.bytes))
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.bytes += bytes.len() as u64;
+        self.progress
+            .update(format_args!("downloaded {} KiB", self.bytes / 1024));
+        let written = self.output.write_all(bytes);
+        written.map_err(|error| io::Error::other(format!("{}: {error}", self.output_name)))
+    }
+}
+
+impl Read for Download {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.unread.read(buffer)?;
+            if count > 0 || buffer.is_empty() {
+                return Ok(count);
+            }
+            let Some(frame) = Handle::current().block_on(self.body.frame()) else {
+                return Ok(0);
+            };
+            let frame = frame.map_err(|error| {
+                io::Error::other(format!(
+                    "the connection was lost: start the backup again: {error}"
+                ))
+            })?;
+
+            let data = frame.into_data().unwrap_or_default();
+            let encrypted = self
+                .encryptor
+                .as_mut()
+                .map(|encryptor| encryptor.update(&data));
+            self.write(encrypted.as_deref().unwrap_or(&data))?;
+            self.unread = Cursor::new(data);
+        }
+    }
 }

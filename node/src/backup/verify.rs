@@ -18,7 +18,7 @@ pub(super) fn verify(file: &Path, passphrase_file: Option<&Path>) -> Result<Stri
 }
 
 fn summarize(file: &Path, passphrase: Option<&str>) -> Result<String> {
-    let mut archive = Archive::open(file)?;
+    let mut archive = Archive::open(file, passphrase)?;
     let mut total = 0_u64;
     while let Some(rows) = archive.next_shard(|shard, input| {
         let mut rows = 0;
@@ -39,17 +39,23 @@ fn summarize(file: &Path, passphrase: Option<&str>) -> Result<String> {
         (Some(_), None) => {
             "Its CA keys and secrets need a passphrase: check it with --passphrase-file"
         },
+        (None, Some(_)) if archive.is_encrypted => "The cluster had no CA keys or secrets",
         (None, Some(_)) => bail!(
             "it has no encryption key to unlock: it was made without --passphrase-file, or the cluster had no CA keys or secrets"
         ),
         (None, None) => "It has no encryption key, so it cannot restore CA keys or secrets",
     };
     let manifest = &archive.manifest;
+    let encrypted = if archive.is_encrypted {
+        "encrypted, "
+    } else {
+        ""
+    };
     Ok(format!(
-        "valid, {total} rows in {} shards, made by release {} at {}. {key}.{}",
+        "valid, {encrypted}{total} rows in {} shards, made by release {} at {}. {key}.{}",
         manifest.shards,
         manifest.release,
         Timestamp::from_millis(manifest.created_at).rfc3339(),
-        archive.describe_files()
+        archive.describe_contents()
     ))
 }

@@ -2,34 +2,21 @@
 //! devices and applications remember their versions. They would ignore new documents that reuse
 //! those versions as stale.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use umbel_cluster::meta::skip_revisions;
-use umbel_core::{ids::ShardId, shadow::StoredShadow, time::Timestamp};
+use umbel_core::{ids::ShardId, time::Timestamp};
 use umbel_storage::{
-    Ledger, Table, Write,
-    record::{self, DEFAULT_SHADOW_TOMBSTONE_KEY},
+    Ledger, Table,
+    record::{DEFAULT_SHADOW_TOMBSTONE_KEY, decode_shadow},
+    versions::{changed_at, raise_floor, raise_shadow, versions_to_skip},
 };
 
 use super::command::{RowBatch, commit};
 
-/// The minimum number of versions to skip. Covers bursts and clocks that are off by hours.
-const SKIPPED_MIN: u64 = 1_000_000;
-/// Additional versions per second that the old cluster may have kept running. Few shadows sustain
-/// this rate.
-const SKIPPED_PER_SECOND: u64 = 10;
-/// The AWS SDKs for C++ and Java store a version in 31 bits, so one restore skips at most half of
-/// that range.
-const SKIPPED_MAX: u64 = 1_000_000_000;
 /// Rows read per page.
 const PAGE_SIZE: usize = 256;
-
-/// Returns how many versions to skip if the old cluster may have kept running for `unknown`.
-fn versions_to_skip(unknown: Duration) -> u64 {
-    let by_age = unknown.as_secs().saturating_mul(SKIPPED_PER_SECOND);
-    by_age.saturating_add(SKIPPED_MIN).min(SKIPPED_MAX)
-}
 
 /// Raises all shadow versions and catalog revisions above any value that a client can have seen,
 /// and returns the increment. The ledger is complete up to the time `known`.
@@ -49,20 +36,31 @@ pub(crate) async fn raise_versions(
     Ok(count)
 }
 
+/// Starts the shards that a partial backup lacks at the highest version of the others, which includes
+/// the increases of earlier restores.
+pub(super) async fn seed_omitted_shards(ledger: &Arc<dyn Ledger>, omitted: &[u16]) -> Result<()> {
+    if omitted.is_empty() {
+        return Ok(());
+    }
+    let mut highest = 0;
+    for shard in shards(ledger) {
+        for_each_row(ledger, shard, Table::Shadow, |_, value| {
+            highest = highest.max(decode_shadow(value)?.version);
+            Ok(())
+        })?;
+    }
+    for shard in omitted {
+        raise_shard_versions(ledger, ShardId(*shard), highest).await?;
+    }
+    Ok(())
+}
+
 async fn raise_shard_versions(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u64) -> Result<()> {
     // Devices may also know shadows that were created later or were in a lost shard.
     let key = DEFAULT_SHADOW_TOMBSTONE_KEY;
-    let mut without_row = match ledger.get(shard, Table::Shadow, key)? {
-        Some(value) => record::decode_shadow(&value)?,
-        None => StoredShadow {
-            updated_at: Timestamp::from_millis(u64::MAX),
-            ..StoredShadow::default()
-        },
-    };
-    without_row.version = without_row.version.saturating_add(count);
-    let value = record::encode_shadow(&without_row)?;
+    let floor = ledger.get(shard, Table::Shadow, key)?;
     let mut command = RowBatch::default();
-    command.push(Write::put(Table::Shadow, key, value));
+    command.push(raise_floor(floor.as_deref(), count)?);
     let mut after = key.to_vec();
     loop {
         let page = ledger.scan(shard, Table::Shadow, &[], Some(&after), PAGE_SIZE)?;
@@ -71,10 +69,7 @@ async fn raise_shard_versions(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u
         };
         after.clone_from(last);
         for (key, value) in page {
-            let mut shadow = record::decode_shadow(&value)?;
-            shadow.version = shadow.version.saturating_add(count);
-            let value = record::encode_shadow(&shadow)?;
-            if let Some(full) = command.push(Write::put(Table::Shadow, key, value)) {
+            if let Some(full) = command.push(raise_shadow(&key, &value, count)?) {
                 commit(ledger, shard, full).await?;
             }
         }
@@ -85,16 +80,12 @@ async fn raise_shard_versions(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u
 pub(crate) fn last_change(ledger: &Arc<dyn Ledger>) -> Result<Timestamp> {
     let mut latest = Timestamp::default();
     for shard in shards(ledger).filter(|id| ledger.hosts(*id)) {
-        for_each_row(ledger, shard, Table::Shadow, |key, value| {
-            if key != DEFAULT_SHADOW_TOMBSTONE_KEY {
-                latest = latest.max(record::decode_shadow(value)?.updated_at);
-            }
-            Ok(())
-        })?;
-        for_each_row(ledger, shard, Table::Device, |_, value| {
-            latest = latest.max(record::decode_device(value)?.since);
-            Ok(())
-        })?;
+        for table in [Table::Shadow, Table::Device] {
+            for_each_row(ledger, shard, table, |key, value| {
+                latest = latest.max(changed_at(table, key, value)?);
+                Ok(())
+            })?;
+        }
     }
     Ok(latest)
 }
@@ -124,7 +115,10 @@ fn shards(ledger: &Arc<dyn Ledger>) -> impl Iterator<Item = ShardId> + use<> {
 
 #[cfg(test)]
 mod tests {
-    use umbel_storage::memory::MemoryLedger;
+    use std::time::Duration;
+
+    use umbel_core::shadow::StoredShadow;
+    use umbel_storage::{Write, memory::MemoryLedger, record};
 
     use super::*;
 
@@ -139,12 +133,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_omitted_shard_keeps_the_increase_of_earlier_restores() {
+        let ledger: Arc<dyn Ledger> = Arc::new(MemoryLedger::new(2));
+        raise_shard_versions(&ledger, ShardId(0), 7).await.unwrap();
+        seed_omitted_shards(&ledger, &[1]).await.unwrap();
+        let floor = ledger.get(ShardId(1), Table::Shadow, DEFAULT_SHADOW_TOMBSTONE_KEY);
+        assert_eq!(decode_shadow(&floor.unwrap().unwrap()).unwrap().version, 7);
+    }
+
+    #[tokio::test]
     async fn versions_are_raised_for_known_and_unknown_shadows() {
         let ledger: Arc<dyn Ledger> = Arc::new(MemoryLedger::new(1));
         let shard = ShardId(0);
         let version = |key: &[u8]| {
             let row = ledger.get(shard, Table::Shadow, key).unwrap().unwrap();
-            record::decode_shadow(&row).unwrap().version
+            decode_shadow(&row).unwrap().version
         };
         let rows = (0..600).map(|number: u64| {
             let shadow = StoredShadow {

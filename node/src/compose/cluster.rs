@@ -209,6 +209,7 @@ impl Cluster {
             clocks: self.clocks(),
             started_at: self.started_at,
             cuts: SnapshotReaders::default(),
+            backups: umbel_services::backup::ScheduleState::default(),
             usage: UsageLog::default(),
             handover: HandoverProgress::default(),
             sinks: Arc::clone(&engine.sinks.sinks),

@@ -9,8 +9,12 @@ use umbel_cluster::{
     begin_boot, find_map, force_sole_voter,
     link::Transport,
     meta::{CatalogStore, ClusterIdentity, RowError, ShardGroups},
+    missing_shards,
 };
-use umbel_core::{ids::NodeId, time::Timestamp};
+use umbel_core::{
+    ids::{NodeId, ShardId},
+    time::Timestamp,
+};
 use umbel_storage::{
     Boot, Ledger,
     log::{GroupLog, Log, LogOptions, OpenError},
@@ -287,6 +291,15 @@ impl OfflineStore {
         let claimed = force_sole_voter(&log, stores.state.as_ref(), me.node, me.shards).await?;
         let disk = Disk::start(config, me, stores, None).await?;
         Ok((Self(disk, me.node), claimed))
+    }
+
+    /// Lists the shards that [`Self::recover`] would leave empty. Changes no more than a normal start.
+    pub(crate) async fn missing_shards(
+        config: &Config,
+        shards: u16,
+    ) -> Result<Vec<ShardId>, StartError> {
+        let stores = Stores::open(config, shards, DiskFullPolicy::Fail).await?;
+        Ok(missing_shards(stores.log.as_ref(), shards))
     }
 
     pub(crate) const fn node(&self) -> NodeId {

@@ -24,7 +24,7 @@ use umbel_storage::{
     store::StateStore,
 };
 
-use super::{disk::Disk, overload, process, readiness::Readiness};
+use super::{disk::Disk, overload, process, readiness::Readiness, replica_check::ReplicaCheck};
 use crate::{clock::SystemClock, config::Http, warnings};
 
 /// Maximum time that readiness waits for the subscriptions of other nodes.
@@ -38,6 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A node's readiness and metrics.
 pub(super) struct Health {
     readiness: Readiness,
+    pub(super) replicas: ReplicaCheck,
     log: Arc<Log>,
     state: Arc<StateStore>,
     shards: Arc<Shards>,
@@ -62,6 +63,7 @@ impl Health {
         let open = http.filter(|http| http.open_to_network && !http.bind.ip().is_loopback());
         Arc::new(Self {
             readiness,
+            replicas: ReplicaCheck::default(),
             log: Arc::clone(&disk.log),
             state: Arc::clone(&disk.state),
             shards: Arc::clone(&disk.shards),
@@ -101,11 +103,13 @@ impl Health {
     pub(super) fn probes(self: &Arc<Self>) -> HealthProbes {
         let (checks, metrics) = (Arc::clone(self), Arc::clone(self));
         let shedder = self.broker.shedder().clone();
+        let control_plane = Arc::clone(&self.readiness.control_plane);
         HealthProbes {
             checks: Box::new(move || checks.checks()),
             warnings: Box::new(move || {
                 let mut all = warnings::certificate_warnings(SystemClock::start().wall());
                 all.extend(overload::warning(&shedder));
+                all.extend(warnings::mode_warning(&control_plane.map()));
                 all
             }),
             metrics: Box::new(move || metrics.render()),
@@ -150,7 +154,7 @@ impl Health {
         };
         let mut checks = self.readiness.checks();
         if !self.readiness.is_alone {
-            checks.push(self.check_routes());
+            checks.extend([self.replicas.check(), self.check_routes()]);
         }
         if !self.is_listening.load(Ordering::Acquire) {
             checks.push(Check {

@@ -88,6 +88,9 @@ impl Link {
         let mut profile = membership::profile(config, &link)
             .await
             .map_err(|error| StartError::Member(format!("{error:#}")))?;
+        if let Some(release) = config.cluster.hold_release {
+            profile.version = release.held_version(&profile.version);
+        }
         let gossip = Gossip::start(GossipConfig {
             me: gossip_identity(&identity, &profile, boot),
             bind: link.gossip_bind,
@@ -211,7 +214,14 @@ impl MembershipSync {
                 sync_name(Arc::clone(&self.meta), self.identity.node, name),
             ));
         }
+        let mut unreachable = self.meta.unreachable_peers();
+        let mut suspects = self.gossip.suspect_links();
         loop {
+            let peers = unreachable.borrow_and_update().clone();
+            self.gossip.set_unreachable(peers).await;
+            self.meta
+                .suspect_links(suspects.borrow_and_update().clone());
+
             let known = Arc::clone(&map.borrow_and_update());
             let heard = members.borrow_and_update().clone();
             self.apply_map(&known, &heard).await;
@@ -219,6 +229,8 @@ impl MembershipSync {
             tokio::select! {
                 changed = map.changed() => if changed.is_err() { return },
                 changed = members.changed() => if changed.is_err() { return },
+                Ok(()) = unreachable.changed() => {},
+                Ok(()) = suspects.changed() => {},
                 Ok(()) = self.address.changed() => self.on_address_changed().await,
                 () = sleep(next_key.unwrap_or_default()), if next_key.is_some() => {},
                 () = sleep(RENEWAL_CHECK_INTERVAL) => {},

@@ -18,6 +18,7 @@ mod overload;
 mod process;
 mod raft_runtime;
 mod readiness;
+mod replica_check;
 mod sampler;
 mod settings;
 mod sys_topics;
@@ -65,6 +66,7 @@ pub(crate) use self::{
     open_files::mqtt_descriptors,
     process::memory_limit_bytes,
     tls::{TlsListeners, count_reload},
+    waiting::WaitingServers,
 };
 pub use self::{endpoints::Endpoints, error::StartError};
 
@@ -81,6 +83,13 @@ fn log_ready(node: NodeId, shards: u16, began: Instant) {
     let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     let version = env!("CARGO_PKG_VERSION");
     tracing::info!(node = node.0, shards, version, took_ms, "ready");
+}
+
+fn block_outbound_in_drill(config: &Config) {
+    if config.node.is_drill {
+        umbel_web::outbound::block();
+        tracing::warn!("restore drill: this node runs alone and contacts no outside system");
+    }
 }
 
 /// A running node.
@@ -102,6 +111,7 @@ impl Node {
     /// Starts the node. All ports are listening when this returns.
     pub async fn start(config: &Config, metrics: PrometheusHandle) -> Result<Self, StartError> {
         describe_metrics();
+        block_outbound_in_drill(config);
         crate::threads::set_batching_delay(config.node.batching_delay);
         let (began, system) = (Instant::now(), Arc::new(SystemClock::start()));
         let clock = Arc::clone(&system) as Arc<dyn Clock>;
@@ -151,10 +161,13 @@ impl Node {
         let mut tasks = start_tasks(&services, &access, &cluster, &engine, &edges, system);
         let signers = &services.issuer.signers;
         tasks.extend(early);
+        tasks.extend(services.cluster.start_backups(config.backup.as_deref()));
         let bootstrap =
             users::bootstrap(&user_settings, &users, signers, cluster.is_standalone()).await;
         tasks.push(Arc::clone(&services.sites).start());
         tasks.push(health.log_slow_start());
+        let data_dir = &config.node.data_dir;
+        tasks.push(health.replicas.start(&services.cluster, data_dir));
         log_ready(cluster.nodes.me(), disk.shards.shards(), began);
         Ok(Self {
             disk,
@@ -267,6 +280,7 @@ fn start_tasks(
     tasks.extend(rollouts::start(&cluster.catalog, &engine.router, clock));
     tasks.extend(services.cluster.start_handover_tasks());
     tasks.extend(services.cluster.start_history_archive());
+    tasks.push(services.history.load_restore_gaps());
     tasks.push(umbel_services::artifacts::start(&services.cluster));
     tasks.push(services.alerts.start(endpoints.api, endpoints.http));
     tasks
@@ -345,6 +359,7 @@ fn describe_metrics() {
     tls::describe();
     alerts::describe();
     sites::describe();
+    umbel_services::backup::describe();
     warnings::describe();
     provisioning::describe();
     umbel_storage::metrics::describe();

@@ -88,6 +88,7 @@ impl Readiness {
             self.check_quorum(),
             self.check_draining(),
             self.check_clocks(),
+            self.check_links(),
         ]
     }
 
@@ -100,7 +101,7 @@ impl Readiness {
             ok: reached.is_some(),
             detail: match reached {
                 Some(leader) => format!("node {leader} leads the cluster"),
-                None => "this node does not belong to a quorum of the cluster".to_owned(),
+                None => "this node does not belong to a quorum of the cluster: start or reconnect the other nodes. If most are lost, restore a backup or run `umbel cluster recover`".to_owned(),
             },
         }
     }
@@ -120,6 +121,24 @@ impl Readiness {
             } else {
                 "an operator drains this node: `umbel ctl undrain` cancels the drain".to_owned()
             },
+        }
+    }
+
+    fn check_links(&self) -> Check {
+        let links = self.control_plane.links();
+        let detail = match (links.partition, links.cuts.first().map(|link| link.ends())) {
+            (Some(partition), _) => format!("{partition}: check firewalls and routes"),
+            (None, Some([one, other])) => {
+                format!(
+                    "the link between nodes {one} and {other} is cut: see `umbel ctl node list`"
+                )
+            },
+            (None, None) => "no link between running nodes is known to be cut".to_owned(),
+        };
+        Check {
+            name: "links",
+            ok: links.partition.is_none(),
+            detail,
         }
     }
 

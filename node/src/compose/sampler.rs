@@ -1,6 +1,9 @@
 //! Samples the CPU, memory, disk and message rates of this node, for `GET /api/v1/cluster/usage`.
 
 use std::{
+    collections::HashMap,
+    fs::File,
+    os::unix::fs::OpenOptionsExt as _,
     path::PathBuf,
     sync::{Arc, Weak},
     thread::available_parallelism,
@@ -19,13 +22,30 @@ use umbel_mqtt::broker::metrics::{DELIVERED, DROPPED, PUBLISHED};
 use umbel_services::cluster::{ClusterService, LocalNode, Usage, UsageLog};
 
 use super::{process, sys_topics::sums};
-use crate::config::Config;
+use crate::config::{Config, Storage, VOLUME_LIMITS_FILE};
 
 /// Samples until the node ends. All nodes sample at the same times, so that their rates can be added.
 pub(super) fn start(operations: &ClusterService, metrics: PrometheusHandle, config: &Config) {
+    let marker = config.node.data_dir.join(VOLUME_LIMITS_FILE);
+    if config.storage.follows_volume
+        && !marker.exists()
+        && let Err(error) = File::options()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(&marker)
+    {
+        tracing::warn!(%error, path = %marker.display(), "cannot create the file: the next start may use the fixed size limits");
+    }
+    let threshold = config.storage.warn_below;
+    #[expect(clippy::cast_precision_loss, reason = "2^53 bytes are exact")]
+    metrics::gauge!(umbel_storage::metrics::space::WARNING).set(threshold as f64);
+
     let sampler = Sampler {
         metrics,
         data_dir: config.node.data_dir.clone(),
+        storage: config.storage.clone(),
+        disk_warning: None,
         memory_limit: config.memory.limit,
         previous: (Instant::now(), [None; 4]),
     };
@@ -47,6 +67,7 @@ async fn record(node: &Weak<LocalNode>, sampler: &mut Sampler) -> TaskResult {
     let now = node.clock.shared().millis();
     let at = (now + STEP / 2) / STEP * STEP;
     usage.connections = Some(node.broker.connected() as u64);
+    node.usage.set_disk_warning(sampler.disk_warning.take());
     node.usage.push(Timestamp::from_millis(at), usage);
     Ok(Next::After(Duration::from_millis(at + STEP - now)))
 }
@@ -55,6 +76,8 @@ async fn record(node: &Weak<LocalNode>, sampler: &mut Sampler) -> TaskResult {
 struct Sampler {
     metrics: PrometheusHandle,
     data_dir: PathBuf,
+    storage: Storage,
+    disk_warning: Option<String>,
     memory_limit: Option<u64>,
     /// The last result of [`Self::counters`], and its time.
     previous: (Instant, [Option<f64>; 4]),
@@ -62,8 +85,7 @@ struct Sampler {
 
 impl Sampler {
     /// CPU seconds, and the messages received, sent and dropped.
-    fn counters(&self) -> [Option<f64>; 4] {
-        let sums = sums(&self.metrics.render());
+    fn counters(sums: &HashMap<String, f64>) -> [Option<f64>; 4] {
         let sum = |name: &str| sums.get(name).copied();
         let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).ok();
         [
@@ -76,7 +98,9 @@ impl Sampler {
 
     /// Blocks. The first sample has no rates.
     fn sample(&mut self) -> Usage {
-        let (now, counters) = (Instant::now(), self.counters());
+        let now = Instant::now();
+        let sums = sums(&self.metrics.render());
+        let counters = Self::counters(&sums);
         let (then, before) = std::mem::replace(&mut self.previous, (now, counters));
         let seconds = now.duration_since(then).as_secs_f64();
         let [cpu, received, sent, dropped] = std::array::from_fn(|at| {
@@ -84,14 +108,16 @@ impl Sampler {
             Some((rate * 1000.0).round() / 1000.0)
         });
         let disk = statvfs(&self.data_dir).ok();
+        let free = disk
+            .as_ref()
+            .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        self.disk_warning = disk_warning(&self.storage, free, &sums);
         Usage {
             cpu_cores_used: cpu,
             cpu_cores: available_parallelism().ok().map(|cores| cores.get() as u64),
             memory_bytes: process::resident_bytes(),
             memory_total_bytes: process::memory_limit_bytes(self.memory_limit),
-            disk_free_bytes: disk
-                .as_ref()
-                .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
+            disk_free_bytes: free,
             disk_total_bytes: disk
                 .as_ref()
                 .map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize)),
@@ -100,5 +126,61 @@ impl Sampler {
             sent_per_second: sent,
             dropped_per_second: dropped,
         }
+    }
+}
+
+/// Warns of low free space, and at 80% of a size limit that the operator has not chosen.
+#[expect(clippy::cast_precision_loss, reason = "2^53 bytes are exact")]
+fn disk_warning(
+    storage: &Storage,
+    free: Option<u64>,
+    sums: &HashMap<String, f64>,
+) -> Option<String> {
+    if let Some(free) = free.filter(|free| *free < storage.warn_below) {
+        return Some(format!(
+            "{} MiB are free: enlarge the volume or free space",
+            free >> 20
+        ));
+    }
+    let stores = [
+        (
+            "history",
+            umbel_history::metrics::BYTES,
+            storage.history_share,
+        ),
+        ("media", umbel_media::metrics::BYTES, storage.media_share),
+    ];
+    stores.into_iter().find_map(|(store, metric, limit)| {
+        let percent = *sums.get(metric)? * 100.0 / limit? as f64;
+        (percent >= 80.0).then(|| {
+            format!("{store} uses {percent:.0}% of its share: enlarge the volume and restart, or set `{store}.max_size`")
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_precedes_a_default_size_limit() {
+        let storage = Storage {
+            cache: 0,
+            reserve: 0,
+            warn_below: 0,
+            follows_volume: true,
+            history_share: Some(100),
+            media_share: None,
+        };
+        let warning = |page| disk_warning(&storage, Some(1), &sums(page));
+        assert_eq!(
+            warning("umbel_history_bytes 79\numbel_media_bytes 999"),
+            None
+        );
+        assert!(
+            warning("umbel_history_bytes 80")
+                .unwrap()
+                .contains("history.max_size")
+        );
     }
 }

@@ -17,10 +17,10 @@ use crate::config::Config;
 const GRACE: Duration = Duration::from_secs(1);
 
 /// Temporary servers on the HTTP and monitoring ports.
-pub(super) struct WaitingServers(Vec<Server>);
+pub(crate) struct WaitingServers(Vec<Server>);
 
 impl WaitingServers {
-    pub(super) fn start(
+    pub(crate) fn start(
         config: &Config,
         cause: WaitingFor,
         reason: impl Fn() -> String + Send + Sync + 'static,
@@ -52,7 +52,7 @@ impl WaitingServers {
     }
 
     /// Frees the ports for the full API.
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         for server in self.0 {
             server.shutdown(GRACE).await;
         }

@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use umbel_cluster::meta::BootstrapConfig;
-use umbel_core::{cluster::Secret, timeouts::TimeoutScale};
+use umbel_core::{
+    cluster::{Release, Secret},
+    timeouts::TimeoutScale,
+};
 
 use super::{
     ConfigError, events,
@@ -48,6 +51,8 @@ pub struct Cluster {
     pub transfers_max: usize,
     /// See `cluster.leaderless_max`.
     pub leaderless_max: Duration,
+    /// See `cluster.hold_release`.
+    pub hold_release: Option<Release>,
 }
 
 /// Settings for communication between nodes.
@@ -121,7 +126,25 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
         snapshot_bytes: positive("cluster.snapshot_bytes", raw.snapshot_bytes.0)?,
         transfers_max: positive("cluster.transfers_max", raw.transfers_max)?,
         leaderless_max: positive("cluster.leaderless_max", raw.leaderless_max.0)?,
+        hold_release: hold_release(raw)?,
     })
+}
+
+fn hold_release(raw: &raw::Cluster) -> Result<Option<Release>, ConfigError> {
+    let Some(text) = &raw.hold_release else {
+        return Ok(None);
+    };
+    let Release(major, minor, _) = Release::PREVIOUS;
+    let why = if raw.bind.is_none() {
+        "needs `cluster.bind`: to roll back a standalone node, restore a backup".to_owned()
+    } else if *text == format!("{major}.{minor}") {
+        return Ok(Some(Release::PREVIOUS));
+    } else {
+        format!(
+            "`{text}` is not the previous release: write \"{major}.{minor}\", or remove the key"
+        )
+    };
+    Err(invalid_value("cluster.hold_release", why))
 }
 
 fn timeout_scale(raw: &raw::Cluster) -> Result<TimeoutScale, ConfigError> {
@@ -343,6 +366,11 @@ mod tests {
             ("heartbeat = \"300ms\"", "cluster.election_min"),
             ("round_trip_max = \"2s\"", "cluster.round_trip_max"),
             ("shards = 0", "cluster.shards"),
+            ("hold_release = '0.3'", "cluster.hold_release"),
+            (
+                "bind = '10.0.0.1:1'\nhold_release = '0.2'",
+                "cluster.hold_release",
+            ),
         ] {
             let refused = read(text).expect_err(text);
             assert!(

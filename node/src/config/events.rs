@@ -42,8 +42,9 @@ section!(
     Media {
         /// Retention of a file, counted from its arrival. Deleting the file does not delete its event.
         keep: Span = Span(DAY.saturating_mul(30)),
-        /// Maximum disk space for files on this node. The node rejects further files until old ones are deleted.
-        max_size: Size = Size(256 << 30),
+        /// Maximum disk space for files on this node. The node rejects further files until old ones are deleted. Default: a
+        /// quarter of the volume, and at most 256 GiB. With an S3 store, or with files from release 0.3 or from a backup, 256 GiB.
+        max_size: Option<Size> = None,
         /// Maximum size of one file, or of one unpacked archive.
         max_file_size: Size = Size(256 << 20),
         /// S3 endpoint, such as `https://s3.eu-central-1.amazonaws.com`. With `http://`, files are sent unencrypted.
@@ -56,7 +57,7 @@ section!(
         s3_prefix: String = "umbel/".to_owned(),
         /// Use virtual-hosted-style URLs (`BUCKET.s3.example.com`) instead of path-style URLs.
         s3_virtual_host: bool = false,
-        /// ID of an access key with permission to put, get and delete objects.
+        /// ID of an access key with the permissions `PutObject`, `GetObject`, `DeleteObject` and `ListBucket`.
         s3_access_key: Option<String> = None,
         /// File that contains the secret access key.
         s3_secret_key_file: Option<PathBuf> = None,
@@ -93,10 +94,11 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
             return Err(invalid_value(key, "at least 1s; 0 does not mean forever"));
         }
     }
+    let bytes_max = super::volume::media_bytes_max(raw);
     for (key, most) in [
         ("events.max_per_device", events.max_per_device),
         ("events.max_per_shard", events.max_per_shard),
-        ("media.max_size", media.max_size.0),
+        ("media.max_size", bytes_max),
         ("media.max_file_size", media.max_file_size.0),
     ] {
         if most == 0 {
@@ -110,7 +112,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<DeviceEvents, ConfigError> {
         media: umbel_media::Config {
             folder: raw.node.data_dir.join("media"),
             keep: media.keep.0,
-            bytes_max: media.max_size.0,
+            bytes_max,
             file_bytes_max: media.max_file_size.0,
             free_bytes_min: reserve.saturating_add(reserve.max(HEADROOM).saturating_add(HEADROOM)),
             bucket: bucket(media)?,

@@ -33,8 +33,9 @@ section!(
         keep_hourly: Span = Span(DAY.saturating_mul(396)),
         /// Retention of timelines: presence, commands, errors and stream events.
         keep_events: Span = Span(DAY.saturating_mul(30)),
-        /// Maximum disk space. Above this size, the node deletes old files before their retention ends.
-        max_size: Size = Size(64 << 30),
+        /// Maximum disk space. Above this size, the node deletes old files before their retention ends. Default: half of the
+        /// volume, and at most 64 GiB. With history or attachments from release 0.3 or from a backup, 64 GiB.
+        max_size: Option<Size> = None,
         /// Maximum memory for samples that are not yet compressed. Timelines can use an additional 50%.
         memory: Size = Size(256 * MIB),
         /// Whether the node copies the files of past days to the S3 store in `[media]`. Queries read these copies if the node is
@@ -56,8 +57,9 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<HistorySettings>, ConfigError>
             return Err(invalid_value(key, detail));
         }
     }
+    let bytes_max = super::volume::history_bytes_max(raw);
     for (key, size) in [
-        ("history.max_size", history.max_size),
+        ("history.max_size", Size(bytes_max)),
         ("history.memory", history.memory),
     ] {
         if size.0 < MIB {
@@ -70,7 +72,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<HistorySettings>, ConfigError>
         keep_raw: history.keep_raw.0,
         keep_hourly: history.keep_hourly.0,
         keep_events: history.keep_events.0,
-        bytes_max: history.max_size.0,
+        bytes_max,
         free_bytes_min: reserve.saturating_add(reserve.max(HEADROOM)),
         memory_bytes_max: usize::try_from(history.memory.0).unwrap_or(usize::MAX),
     };

@@ -72,6 +72,12 @@ impl LoadedConfig {
             ("media.s3_secret_key_file", &media.s3_secret_key_file),
             ("media.s3_ca", &media.s3_ca),
         ];
+        let backup = &self.raw.backup;
+        let backup = [
+            ("backup.passphrase_file", &backup.passphrase_file),
+            ("backup.s3_secret_key_file", &backup.s3_secret_key_file),
+            ("backup.s3_ca", &backup.s3_ca),
+        ];
         let cluster = [(
             "cluster.bootstrap_secret_file",
             &self.raw.cluster.bootstrap_secret_file,
@@ -86,6 +92,7 @@ impl LoadedConfig {
             .chain(provisioning)
             .chain(cameras)
             .chain(media)
+            .chain(backup)
             .chain(cluster)
             .chain(policies)
             .map(|(key, path)| (key.to_owned(), path));
@@ -140,6 +147,9 @@ pub fn load(
     );
     let mut config = resolve::resolve(&raw).map_err(|error| with_origin(error, path, &origins))?;
     config.own = configured_resources(&raw, path);
+    if crate::datadir::is_drill(&config.node.data_dir) {
+        config.isolate_for_drill();
+    }
     Ok(LoadedConfig {
         config,
         raw,

@@ -5,6 +5,7 @@
 //! read once, and only here.
 
 mod addresses;
+mod backup;
 mod cameras;
 mod cluster;
 mod events;
@@ -28,12 +29,15 @@ mod show;
 mod suggest;
 mod tls;
 mod units;
+mod volume;
 
 use std::path::PathBuf;
 
 use thiserror::Error;
 
+pub(crate) use self::volume::VOLUME_LIMITS_FILE;
 pub use self::{
+    backup::BackupFiles,
     cameras::CameraPort,
     cluster::{Cluster, Link},
     events::DeviceEvents,

@@ -105,7 +105,10 @@ pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
 /// The limits on stored events, with the quotas of this section.
 pub(super) fn event_limits(raw: &Raw) -> Result<events::Limits, ConfigError> {
     let media = raw.quotas.media_bytes_per_device;
-    let media = media.map_or_else(|| default_share(raw.media.max_size.0), |size| size.0);
+    let media = media.map_or_else(
+        || default_share(super::volume::media_bytes_max(raw)),
+        |size| size.0,
+    );
     Ok(events::Limits {
         per_device: raw.events.max_per_device,
         per_shard: raw.events.max_per_shard,

@@ -41,6 +41,7 @@ file! {
     events: super::events::Events,
     media: super::events::Media,
     faces: super::events::Faces,
+    backup: super::backup::Backup,
     tls: Tls,
     http: Http,
     monitoring: super::monitoring::Monitoring,
@@ -78,7 +79,7 @@ section!(
         aws_credentials_file: Option<PathBuf> = None,
         /// Shutdown timeout: the maximum time from SIGTERM to exit.
         drain: Span = seconds(30),
-        /// Sessions moved to other nodes per second while an operator drains this node.
+        /// Sessions moved to other nodes per second while an operator drains this node, or a partition cuts it off.
         drain_rate: u32 = 500,
         /// Time that an idle thread collects packets before it handles them, up to `200ms`. It saves CPU time at low message rates, and adds latency to each step of a request.
         batching_delay: Span = seconds(0),
@@ -148,6 +149,9 @@ section!(
         transfers_max: usize = 4,
         /// How long a node keeps accepting clients while the meta group has no leader but shards do.
         leaderless_max: Span = seconds(24 * 3600),
+        /// The previous release, `"0.3"`. While any node has this key, the cluster keeps the formats of that release, and you
+        /// can [roll back](upgrades.md#hold-an-upgrade-and-roll-back).
+        hold_release: Option<String> = None,
     }
 );
 
@@ -286,6 +290,9 @@ section!(
         cache: Size = kib(64 << 10),
         /// The node rejects writes when free disk space falls below this value, so that the disk never fills during a write.
         reserve: Size = kib(64 << 10),
+        /// Free disk space below which `umbel ctl status` warns and an alert fires. Default: 15% of the volume (at most 5 GiB), plus
+        /// three times `reserve` (at least 192 MiB).
+        warn_below: Option<Size> = None,
     }
 );
 
@@ -298,6 +305,8 @@ section!(
         certificate: Option<PathBuf> = None,
         /// Server private key (PEM).
         key: Option<PathBuf> = None,
+        /// Interval at which the node checks these files, and those of `[api]`, for changes. With `0s`, only SIGHUP reloads them.
+        reload_interval: Span = seconds(5),
     }
 );
 

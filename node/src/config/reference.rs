@@ -24,7 +24,7 @@ This page lists every key of the file that `umbel node --config FILE` reads. It 
 * `umbel config check --config FILE` validates a file as the node does at start-up, and returns the same exit code. As root it also finds files
   that the owner of the data folder cannot read.
 * `umbel config show --config FILE --origin` prints the effective configuration, and where each value comes from.
-* SIGHUP (`systemctl reload umbel`) reloads the files of `[tls]`. All other changes need a restart.
+* The node reloads the files of `[tls]` when they change, and on SIGHUP (`systemctl reload umbel`). All other changes need a restart.
 ";
 
 /// Renders the reference page.

@@ -59,12 +59,11 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         },
         quotas: super::quotas::resolve(raw)?,
         memory: super::memory::resolve(&raw.memory)?,
-        storage: Storage {
-            cache: cache(raw.storage.cache.0)?,
-            reserve: raw.storage.reserve.0,
-        },
+        storage: storage(raw)?,
         history: super::history::resolve(raw)?,
         events: Box::new(super::events::resolve(raw)?),
+        backup: super::backup::resolve(raw)?.map(Box::new),
+        tls_reload_interval: Some(raw.tls.reload_interval.0).filter(|span| !span.is_zero()),
         tls: tls(raw)?,
         http: http(&raw.http)?,
         monitoring: raw.monitoring.bind.0,
@@ -80,6 +79,17 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         policies,
         log: log(&raw.log)?,
         listeners: listeners(&raw.listener)?,
+    })
+}
+
+fn storage(raw: &Raw) -> Result<Storage, ConfigError> {
+    Ok(Storage {
+        cache: cache(raw.storage.cache.0)?,
+        reserve: raw.storage.reserve.0,
+        warn_below: super::volume::warn_below(raw),
+        follows_volume: super::volume::follows_volume(raw),
+        history_share: super::volume::history_share(raw),
+        media_share: super::volume::media_share(raw),
     })
 }
 
@@ -188,6 +198,7 @@ fn node(raw: &raw::Node) -> Result<Node, ConfigError> {
         drain: raw.drain.0,
         drain_rate: positive("node.drain_rate", raw.drain_rate)?,
         batching_delay: raw.batching_delay.0,
+        is_drill: false,
     })
 }
 

@@ -40,6 +40,10 @@ pub struct Config {
     pub history: Option<umbel_services::history::HistorySettings>,
     /// Storage of device events and media.
     pub events: Box<super::DeviceEvents>,
+    /// `None` without scheduled backups.
+    pub backup: Option<Box<umbel_services::backup::BackupSettings>>,
+    /// `None` if only SIGHUP reloads the certificates.
+    pub tls_reload_interval: Option<Duration>,
     /// Certificates, if any listener needs them.
     pub tls: Option<Tls>,
     /// The unauthenticated HTTP API.
@@ -78,6 +82,18 @@ pub struct ConfiguredResource {
 }
 
 impl Config {
+    /// Detaches the node from the cluster, the archive and the backups that the configuration names,
+    /// because they may be those of production.
+    pub(crate) fn isolate_for_drill(&mut self) {
+        self.node.is_drill = true;
+        self.cluster.link = None;
+        self.cluster.hold_release = None;
+        self.backup = None;
+        if let Some(history) = &mut self.history {
+            history.archive = None;
+        }
+    }
+
     /// Returns whether this node is a gateway without any MQTT listener.
     pub fn is_gateway_without_listeners(&self) -> bool {
         self.listeners.is_empty() && self.cluster.roles.contains(&NodeRole::Gateway)
@@ -94,6 +110,8 @@ pub struct Node {
     pub drain: Duration,
     pub drain_rate: u32,
     pub batching_delay: Duration,
+    /// The data directory was restored with `--drill`.
+    pub is_drill: bool,
 }
 
 /// See `[shadow]`.
@@ -139,6 +157,14 @@ pub struct Audit {
 pub struct Storage {
     pub cache: u64,
     pub reserve: u64,
+    /// The free disk space below which the node warns.
+    pub warn_below: u64,
+    /// Whether default size limits follow the volume.
+    pub follows_volume: bool,
+    /// `history.max_size`, if the volume determines it.
+    pub history_share: Option<u64>,
+    /// `media.max_size`, if the volume determines it.
+    pub media_share: Option<u64>,
 }
 
 /// See `[http]`.

@@ -11,7 +11,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 
-use super::{ConfigError, raw, resolve::invalid_value};
+use super::{Config, ConfigError, raw, resolve::invalid_value};
 
 /// See `[tls]`.
 #[derive(Clone, Debug)]
@@ -26,6 +26,35 @@ pub struct Tls {
 pub struct CertificateFiles {
     pub certificate: PathBuf,
     pub key: PathBuf,
+}
+
+impl Config {
+    /// Lists the certificate and key files of the listeners.
+    pub(crate) fn tls_files(&self) -> impl Iterator<Item = &PathBuf> {
+        let shared = self
+            .tls
+            .iter()
+            .flat_map(|tls| [&tls.ca, &tls.certificate, &tls.key]);
+        let api = self
+            .api
+            .iter()
+            .flat_map(|api| [&api.pair.certificate, &api.pair.key]);
+        shared.chain(api)
+    }
+
+    /// Validates the current contents of these files.
+    pub(crate) fn check_tls_files(&self) -> Result<(), ConfigError> {
+        if let Some(Tls {
+            ca,
+            certificate,
+            key,
+        }) = self.tls.clone()
+        {
+            check_ca_file(&ca)?;
+            check("tls", &CertificateFiles { certificate, key })?;
+        }
+        self.api.iter().try_for_each(|api| check("api", &api.pair))
+    }
 }
 
 pub(super) fn resolve(raw: &raw::Tls) -> Result<Tls, ConfigError> {

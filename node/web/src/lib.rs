@@ -2,6 +2,7 @@
 //! redirects. Internal to Umbel.
 
 mod connect;
+pub mod outbound;
 mod tls;
 pub mod webhook;
 
@@ -11,7 +12,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::{
     Request, StatusCode, Uri,
     body::{Body, Bytes},
-    header::RETRY_AFTER,
+    header::{ETAG, RETRY_AFTER},
 };
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
@@ -41,6 +42,7 @@ pub struct WebResponse {
     pub status: StatusCode,
     /// The `Retry-After` header, if it is given in seconds.
     pub retry_after: Option<Duration>,
+    pub etag: Option<String>,
     /// The body, truncated to the size limit.
     pub body: Bytes,
     /// The body was truncated.
@@ -136,6 +138,7 @@ where
         bounds: ResponseLimits,
     ) -> Result<WebResponse, WebError> {
         let unanswered = |detail: String, was_sent| WebError { detail, was_sent };
+        outbound::check().map_err(|why| unanswered(why, false))?;
         if !self.allows_http && !is_private(request.uri()) {
             let detail = "the URL must use https://, because others could read the traffic";
             return Err(unanswered(detail.to_owned(), false));
@@ -156,9 +159,11 @@ where
             body.truncate(bounds.bytes);
             let seconds = parts.headers.get(RETRY_AFTER);
             let seconds = seconds.and_then(|value| value.to_str().ok()?.trim().parse().ok());
+            let etag = parts.headers.get(ETAG).and_then(|tag| tag.to_str().ok());
             Ok(WebResponse {
                 status: parts.status,
                 retry_after: seconds.map(Duration::from_secs),
+                etag: etag.map(str::to_owned),
                 body: body.into(),
                 is_cut,
             })

@@ -246,7 +246,7 @@ fn choose_routes(fault: Fault, id: NodeId, all: &[NodeId]) -> Vec<Route> {
     }
 }
 
-fn cut(world: &mut World, routes: Vec<Route>, length: Duration) {
+pub(crate) fn cut(world: &mut World, routes: Vec<Route>, length: Duration) {
     let names: Vec<_> = routes
         .iter()
         .map(|(from, to)| format!("{from}>{to}"))

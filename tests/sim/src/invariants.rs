@@ -56,6 +56,11 @@ impl Invariants {
         }
     }
 
+    /// Forgets the states that only lost nodes may have reached. A repair reuses their log indexes.
+    pub(crate) fn forget_states(&mut self) {
+        self.digests.clear();
+    }
+
     fn check_owner(&mut self, shard: ShardId, (term, node): (Term, NodeId)) {
         match self.owners.insert(shard, (term, node)) {
             Some(previous) if previous == (term, node) => {},

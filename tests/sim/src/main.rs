@@ -19,6 +19,8 @@ mod machine;
 mod membership;
 mod network;
 mod node;
+mod partitions;
+mod repair;
 mod scenario;
 mod settings;
 mod trace;

@@ -30,6 +30,8 @@ pub(crate) fn form(world: &mut World) -> Result<()> {
     for id in 2..=world.settings.nodes {
         add(world, NodeId(id))?;
     }
+    let count = world.settings.replicas;
+    submit(world, Command::SetReplicas { count })?;
     world.run_until("the cluster has formed", TIMEOUT, is_stable)
 }
 
@@ -75,7 +77,7 @@ pub(crate) fn change(world: &mut World) -> Result<()> {
     }
 }
 
-fn destroy(world: &mut World, node: NodeId) {
+pub(crate) fn destroy(world: &mut World, node: NodeId) {
     trace::event(format_args!("FAULT node {node} and its disk are gone"));
     world.kill(node);
     world.stopped.remove(&node);
@@ -151,7 +153,8 @@ pub(crate) fn is_stable(world: &World) -> bool {
                 .is_some_and(|row| row.voters() == members.voters);
             let is_moving =
                 members.joint || status.shard != ShardId::META && !members.learners.is_empty();
-            let is_complete = members.voters.len() >= 3
+            let is_complete = members.voters.len()
+                >= world.running.len().min(world.settings.replicas.into())
                 && members
                     .voters
                     .iter()

@@ -53,6 +53,7 @@ fn play(world: &mut World) -> Result<()> {
     world.run_until("the faults end", FAULT_PHASE * 2, |world| {
         world.schedule.is_empty()
     })?;
+    crate::partitions::run(world)?;
     trace::event("all faults have ended");
 
     clients.stopping.send_replace(true);
@@ -96,11 +97,12 @@ fn play(world: &mut World) -> Result<()> {
         "all replicas have caught up",
         RECOVERY_TIMEOUT,
         have_replicas_converged,
-    )
+    )?;
+    crate::repair::run(world)
 }
 
 /// The invariants have compared the replicas that have the same index.
-fn have_replicas_converged(world: &World) -> bool {
+pub(crate) fn have_replicas_converged(world: &World) -> bool {
     let mut indexes = BTreeMap::new();
     world.running.values().all(|machine| {
         let status = machine

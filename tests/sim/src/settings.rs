@@ -18,6 +18,7 @@ pub(crate) const STORED_BYTES_MAX: usize = 32 * 1024;
 pub(crate) struct Settings {
     pub(crate) nodes: u64,
     pub(crate) shards: u16,
+    pub(crate) replicas: u8,
     /// The time that each machine runs before the next one. It is also the minimum network latency.
     pub(crate) step: Duration,
     /// Floods fill the queues of devices, and bursts exceed the limits of owners.
@@ -34,8 +35,14 @@ impl Settings {
             trace::count(format_args!("setting: {name}"), is_on.into());
             is_on
         };
+        let nodes = if choose("five nodes", 0.25) { 5 } else { 3 };
         Self {
-            nodes: if choose("five nodes", 0.25) { 5 } else { 3 },
+            nodes,
+            replicas: if nodes == 5 && choose("five replicas", 0.4) {
+                5
+            } else {
+                3
+            },
             shards: random_range(1..=3),
             step: Duration::from_millis(if choose("short steps", 0.1) { 2 } else { 10 }),
             overload: choose("overload", 0.3),

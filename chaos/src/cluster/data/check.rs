@@ -127,7 +127,7 @@ fn may_be_lost(kind: DataKind, write: &Acknowledgment, faults: &[FaultRecord]) -
         let is_unsynced = kind != DataKind::Attachment && fault.at <= write.at + UNSYNCED_PERIOD;
         match fault.kind {
             Kind::PowerCut if is_unsynced => return true,
-            Kind::LoseNode if is_hit => return true,
+            Kind::LoseNode | Kind::ReplaceVolumes if is_hit => return true,
             Kind::ReplaceNode if is_hit => holder = None,
             _ => {},
         }

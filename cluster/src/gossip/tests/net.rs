@@ -257,6 +257,14 @@ impl Net {
         }
     }
 
+    pub(super) fn cut(&mut self, one: usize, other: usize) {
+        self.blocked.extend([(one, other), (other, one)]);
+    }
+
+    pub(super) fn core(&mut self, n: usize) -> &mut Core {
+        &mut self.hosts[n].core
+    }
+
     pub(super) fn heal(&mut self) {
         self.blocked.clear();
     }

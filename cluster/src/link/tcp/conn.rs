@@ -36,6 +36,8 @@ pub(super) enum CloseReason {
     Closed,
     /// The peer sent `Goaway` with this reason.
     Goaway(String),
+    /// The stream ended without a TLS shutdown, as when the peer is killed.
+    Eof,
     /// An I/O error.
     Reset(String),
     /// The keepalive timed out.
@@ -51,7 +53,7 @@ impl CloseReason {
     pub(super) fn label(&self) -> &'static str {
         match self {
             Self::Closed | Self::Goaway(_) => "closed",
-            Self::Reset(_) => "reset",
+            Self::Eof | Self::Reset(_) => "reset",
             Self::Silent => "silent",
             Self::Protocol(_) => "protocol",
             Self::Cut(_) => "cut",
@@ -60,14 +62,18 @@ impl CloseReason {
 
     /// Returns `true` if the peer's host closed the connection, so its process may have exited.
     pub(super) fn is_reset(&self) -> bool {
-        matches!(self, Self::Closed | Self::Goaway(_) | Self::Reset(_))
+        self.is_closed_by_peer() || matches!(self, Self::Reset(_))
+    }
+
+    pub(super) fn is_closed_by_peer(&self) -> bool {
+        matches!(self, Self::Closed | Self::Goaway(_) | Self::Eof)
     }
 }
 
 impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Closed => f.write_str("the peer closed the connection"),
+            Self::Closed | Self::Eof => f.write_str("the peer closed the connection"),
             Self::Goaway(why) => write!(f, "the other side is {why}"),
             Self::Reset(error) => f.write_str(error),
             Self::Silent => f.write_str("the peer was silent for too long"),
@@ -79,6 +85,9 @@ impl fmt::Display for CloseReason {
 
 impl From<io::Error> for CloseReason {
     fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            return Self::Eof;
+        }
         Self::Reset(error.to_string())
     }
 }

@@ -36,6 +36,10 @@ impl FailureDetector {
         self.boot
     }
 
+    pub(super) fn is_refused(&self) -> bool {
+        self.refused_since.is_some()
+    }
+
     /// Records that a lane is up.
     pub(super) fn up(&mut self, lane: Lane, boot: Boot) {
         self.boot = Some(boot);

@@ -273,6 +273,18 @@ impl Transport for TcpTransport {
             .map_or(0, |peer| peer.inbound_connects())
     }
 
+    fn has_control_lane(&self, peer: NodeId) -> bool {
+        self.shared
+            .remote(peer)
+            .is_ok_and(|peer| peer.conn(Lane::Control).is_ok())
+    }
+
+    fn has_stopped(&self, peer: NodeId) -> bool {
+        self.shared
+            .remote(peer)
+            .is_ok_and(|peer| peer.has_stopped())
+    }
+
     fn set_fast_failure_detection(&self, is_needed: bool) {
         let was_needed = self.shared.is_watchful.swap(is_needed, Ordering::Relaxed);
         if is_needed && !was_needed {

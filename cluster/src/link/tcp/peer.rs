@@ -6,6 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use arc_swap::ArcSwapOption;
@@ -27,6 +28,9 @@ use super::{
     handshake::Lane,
 };
 
+/// Time for which a peer counts as stopped after its `Goaway`. A stopped pod has no port that could refuse.
+const GOAWAY_LIFETIME: Duration = Duration::from_mins(5);
+
 pub(super) struct Remote {
     pub(super) node: NodeId,
     lanes: [ArcSwapOption<Conn>; Lane::ALL.len()],
@@ -38,6 +42,9 @@ pub(super) struct Remote {
     linked: Mutex<Option<SocketAddr>>,
     /// The peer was sent a message since the last keepalive check.
     is_asked: AtomicBool,
+    /// The peer closed a lane of the last link.
+    has_closed: AtomicBool,
+    goaway_at: Mutex<Option<Instant>>,
     /// Signals that fast failure detection may be needed again.
     pub(super) roused: Notify,
     /// Number of times the peer has connected to this node.
@@ -60,6 +67,8 @@ impl Remote {
             found: Mutex::new(None),
             linked: Mutex::new(None),
             is_asked: AtomicBool::new(false),
+            has_closed: AtomicBool::new(false),
+            goaway_at: Mutex::new(None),
             roused: Notify::new(),
             calls: AtomicU64::new(0),
             kick: Notify::new(),
@@ -150,6 +159,8 @@ impl Remote {
         if let Some(place) = self.lanes.get(lane as usize - 1) {
             place.store(Some(Arc::clone(conn)));
         }
+        self.has_closed.store(false, Ordering::Relaxed);
+        *self.goaway_at.lock() = None;
         self.detector.lock().up(lane, boot);
         self.changed.notify_one();
     }
@@ -162,8 +173,21 @@ impl Remote {
         self.detector
             .lock()
             .down(lane, end.is_reset(), Instant::now());
+        self.has_closed
+            .fetch_or(end.is_closed_by_peer(), Ordering::Relaxed);
+        if matches!(end, CloseReason::Goaway(_)) {
+            *self.goaway_at.lock() = Some(Instant::now());
+        }
         conn.outbox.close();
         self.changed.notify_one();
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        let is_announced = self
+            .goaway_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < GOAWAY_LIFETIME);
+        is_announced || self.has_closed.load(Ordering::Relaxed) && self.detector.lock().is_refused()
     }
 
     /// Records a failed dial.

@@ -45,6 +45,7 @@ impl CatalogStore {
             MetaResponse::Unknown
             | MetaResponse::Decided(_)
             | MetaResponse::Observed(_)
+            | MetaResponse::Survey(_)
             | MetaResponse::CatalogRevision(_)
             | MetaResponse::Revoked(_)
             | MetaResponse::Catalog(_) => {

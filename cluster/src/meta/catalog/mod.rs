@@ -139,6 +139,7 @@ impl CatalogStore {
             MetaResponse::Unknown
             | MetaResponse::Decided(_)
             | MetaResponse::Observed(_)
+            | MetaResponse::Survey(_)
             | MetaResponse::CatalogRevision(_)
             | MetaResponse::Revoked(_)
             | MetaResponse::Done => {
@@ -168,6 +169,7 @@ impl CatalogStore {
             MetaResponse::Unknown
             | MetaResponse::Decided(_)
             | MetaResponse::Observed(_)
+            | MetaResponse::Survey(_)
             | MetaResponse::Catalog(_)
             | MetaResponse::CatalogRevision(_)
             | MetaResponse::Revoked(_) => Err(MetaError::Unknown.into()),

@@ -93,6 +93,7 @@ impl CatalogService {
             MetaRequest::Seal => self.create_encryption_key().await,
             MetaRequest::Command(_)
             | MetaRequest::Observe
+            | MetaRequest::Survey
             | MetaRequest::Order { .. }
             | MetaRequest::Revoke(_) => MetaResponse::Failed("not a catalog request".to_owned()),
         }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use umbel_core::{
     catalog,
     certificates::RevocationUpdate as Revocation,
-    cluster::{ClusterCommandError, Outcome, Request, RequestId},
+    cluster::{ClusterCommandError, Outcome, Request, RequestId, Survey},
     ids::{self, NodeId, ShardId, Term},
     time::Timestamp,
 };
@@ -41,6 +41,8 @@ pub(super) enum MetaRequest {
     Revoke(Vec<Revocation>),
     /// Records the last use of tokens. Leader only. Since 0.2.0.
     Uses(Vec<(ids::Name, Timestamp)>),
+    /// Requests the node's input to a repair. Since 0.4.0.
+    Survey,
 }
 
 /// A catalog change with a request ID that makes retries idempotent.
@@ -73,6 +75,8 @@ pub(super) enum Order {
     },
     /// Transfer leadership. Sent to the group's leader.
     Transfer { to: NodeId },
+    /// Execute the pending rebuild that has this term. Since 0.4.0.
+    Rebuild { term: u64 },
 }
 
 /// A response. The variant order is part of the wire format.
@@ -95,6 +99,7 @@ pub(super) enum MetaResponse {
     CatalogRevision(u64),
     /// The number of the last revocation row, or `None` if the list is full.
     Revoked(Option<u64>),
+    Survey(Survey),
 }
 
 /// A node's replicas and disk health.

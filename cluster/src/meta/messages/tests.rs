@@ -390,3 +390,53 @@ fn response_wire_format_is_stable() {
         );
     }
 }
+
+#[test]
+fn repair_wire_format_is_stable() {
+    use umbel_core::cluster::{Loss, Rebuild, RepairPlan, Repairs, ReplicaLog, ReplicaState};
+
+    use crate::wire::golden::assert_golden;
+
+    let shard = ShardId(7);
+    let rebuild = Rebuild {
+        source: NodeId(1),
+        term: 9,
+        loss: Loss::All,
+        is_done: false,
+    };
+    let repairs = Repairs {
+        count: 3,
+        shards: [(shard, rebuild)].into(),
+    };
+    assert_golden(&repairs, "03010701090200");
+    let plan = RepairPlan {
+        lost: [NodeId(2)].into(),
+        survivors: [NodeId(1)].into(),
+        count: 3,
+        shards: repairs.shards,
+        skipped: [(ShardId(8), umbel_core::cluster::SkipReason::NoReplica)].into(),
+    };
+    assert_golden(&Command::SetReplicas { count: 5 }, "1205");
+    assert_golden(
+        &Command::Repair(Box::new(plan)),
+        "130102010103010701090200010801",
+    );
+    assert_golden(&Command::Rebuilt { shard, term: 9 }, "140709");
+    assert_golden(&Order::Rebuild { term: 9 }, "0409");
+
+    let log = ReplicaLog {
+        last: Some((4, NodeId(2), 6)),
+        voters: vec![[NodeId(2)].into()],
+        may_vote: true,
+        is_owner: false,
+    };
+    let survey = Survey {
+        connected: [NodeId(3)].into(),
+        replicas: [(shard, ReplicaState::Running(log))].into(),
+    };
+    assert_golden(&MetaRequest::Survey, "08");
+    assert_golden(
+        &MetaResponse::Survey(survey),
+        "090103010700010402060101020100",
+    );
+}

@@ -137,6 +137,7 @@ impl RevocationStore {
                 | MetaResponse::Catalog(_)
                 | MetaResponse::CatalogRevision(_)
                 | MetaResponse::Observed(_)
+                | MetaResponse::Survey(_)
                 | MetaResponse::Done => return Err(MetaError::Unknown.into()),
             };
             let mut known = self.watch();

@@ -10,7 +10,7 @@ use openraft::{
 };
 use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
-use umbel_core::ids::NodeId;
+use umbel_core::{cluster::ReplicaLog, ids::NodeId};
 use umbel_storage::crash;
 
 use super::Group;
@@ -133,6 +133,28 @@ impl Group {
             joint: members.get_joint_config().len() > 1,
             caught_up,
         })
+    }
+
+    /// Returns the state that decides an election.
+    pub(crate) fn replica_log(&self) -> ReplicaLog {
+        let members = Arc::clone(&self.server.borrow().membership_config);
+        let voters = members.membership().get_joint_config().iter();
+        ReplicaLog {
+            last: self
+                .last_id()
+                .map(|id| (id.leader_id.term, NodeId(id.leader_id.node_id), id.index)),
+            voters: voters
+                .map(|set| set.iter().copied().map(NodeId).collect())
+                .collect(),
+            may_vote: !self.is_on_probation(),
+            is_owner: self.term().is_some(),
+        }
+    }
+
+    /// Returns the Raft term of the latest membership entry.
+    pub(crate) fn membership_term(&self) -> u64 {
+        let id = *self.server.borrow().membership_config.log_id();
+        id.map_or(0, |id| id.leader_id.term)
     }
 
     /// Builds a `NotLeader` error with a leader hint.

@@ -52,6 +52,8 @@ pub(crate) struct TestCluster {
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     /// The release that all nodes report.
     release: &'static str,
+    /// The roles of the next nodes that join.
+    pub(crate) roles: Roles,
 }
 
 pub(crate) fn profile(place: u16) -> Profile {
@@ -111,6 +113,7 @@ impl TestCluster {
         umbel_cluster::use_runtime_clock();
         let mut world = Self {
             release,
+            roles: Roles::default(),
             net: MemoryNet::new(),
             folder: tempfile::tempdir().expect("a folder"),
             disks: BTreeMap::new(),
@@ -154,6 +157,7 @@ impl TestCluster {
     fn profile(&self, place: u16) -> Profile {
         Profile {
             version: self.release.to_owned(),
+            roles: self.roles,
             ..profile(place)
         }
     }

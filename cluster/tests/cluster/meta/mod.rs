@@ -8,6 +8,7 @@
 
 mod catalog;
 mod fixture;
+mod repair;
 mod revocations;
 
 use std::{collections::BTreeSet, sync::Arc};

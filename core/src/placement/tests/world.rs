@@ -116,6 +116,7 @@ impl SimCluster {
                 },
             ),
             Step::Drained { node } => apply_command(&mut self.map, Command::Drained { node }),
+            Step::Rebuild { .. } => panic!("no repair was requested"),
             Step::Host { node, shard } => {
                 assert!(!self.groups[&shard].includes(node), "an empty voter");
                 self.hosted.entry(node).or_default().insert(shard);

@@ -343,7 +343,7 @@ fn incomplete_nodes_note(body: &Value) -> String {
         ("damaged_nodes", "have damaged files, which their logs name"),
         (
             "lost_nodes",
-            "were removed, and their history is lost unless it was archived",
+            "were removed or replaced by a restore, and their history is lost unless it was archived or backed up",
         ),
     ];
     let notes = kinds.into_iter().filter_map(|(name, why)| {

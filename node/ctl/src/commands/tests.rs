@@ -242,7 +242,11 @@ async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
         denied,
         denied,
         denied,
+        denied,
+        denied,
         (503, not),
+        denied,
+        denied,
         denied,
         denied,
         denied,
@@ -362,7 +366,7 @@ async fn a_drain_waits_until_nothing_is_left() {
         r#"{"items":[{"id":2,"state":"drained","drained":true,"version":"1","connections":1}]}"#;
     let empty =
         r#"{"items":[{"id":2,"state":"degraded","drained":true,"version":"1","connections":0}]}"#;
-    let answers = [owns, is_late, is_silent, has_clients, empty].map(|answer| (200, answer));
+    let answers = [owns, is_late, is_silent, has_clients, empty, empty].map(|answer| (200, answer));
     let answers: Vec<_> = std::iter::once((204, "")).chain(answers).collect();
     let asks = answers.len();
     let (url, asked) = server(answers).await;
@@ -375,6 +379,20 @@ async fn a_drain_waits_until_nothing_is_left() {
         "{first}"
     );
     assert!(first.contains("content-type: application/json"), "{first}");
+}
+
+#[tokio::test]
+async fn a_drain_fails_if_the_quorum_needs_the_node() {
+    let nodes = r#"{"items":[{"id":3,"state":"down"},
+        {"id":2,"drained":true,"version":"1","connections":0,"stop_blocked":"no quorum"}]}"#;
+    let (url, _) = server(vec![(204, ""), (200, nodes), (200, nodes)]).await;
+    let failure = ctl(&url, &["drain", "2", "--wait"])
+        .await
+        .expect_err("unsafe");
+    assert!(
+        failure.to_string().contains("do not stop it: no quorum"),
+        "{failure}"
+    );
 }
 
 #[tokio::test]

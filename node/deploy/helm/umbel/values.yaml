@@ -15,6 +15,21 @@ image:
 bootstrapSecret: ""
 # Required. Name of a Secret with the server's `tls.crt` and `tls.key`, and with `ca.crt`, the CA of the devices.
 tlsSecret: ""
+# Name of a Secret whose `ca.crt` replaces that of `tlsSecret`. Set it if cert-manager writes `tlsSecret`.
+deviceCaSecret: ""
+
+# The keys of [backup] in umbel.toml, for scheduled backups.
+backup: {}
+# Name of a Secret for the backup's passphrase and S3 key. Each of its keys becomes the file /etc/umbel/KEY.
+backupSecret: ""
+
+# Numbers of the pods that start without their node, for a restore or a recovery. Delete a pod to stop its node.
+maintenance: []
+# The previous release, such as "0.3". While it is set, `helm rollback` can undo an upgrade.
+holdRelease: ""
+
+# Listens on IPv6 and IPv4. Required if the pods' first address is IPv6.
+ipv6: false
 
 # Additional sections of umbel.toml, such as [mqtt] or [[user]].
 extraConfig: ""
@@ -38,6 +53,8 @@ service:
   annotations: {}
   # For the types LoadBalancer and NodePort. `Local` preserves the addresses of the clients.
   externalTrafficPolicy: Local
+  # `PreferDualStack` serves clients of both IP families. It needs `ipv6`.
+  ipFamilyPolicy: ""
 
 serviceMonitor:
   # Needs the Prometheus Operator.
@@ -46,6 +63,9 @@ serviceMonitor:
 
 # Schedules at most one pod per machine. Disable it only for a trial: one machine could then hold a quorum.
 onePodPerMachine: true
+# Spreads the pods evenly over the zones. Also sets `cluster.zone` from the pod's zone label, which Kubernetes adds from 1.35.
+spreadOverZones: false
+nodeAffinity: {}
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}

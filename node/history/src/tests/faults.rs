@@ -130,6 +130,18 @@ fn a_corrupt_month_file_is_recreated() {
 }
 
 #[test]
+fn a_filling_disk_rejects_reports_before_it_evicts_files() {
+    let bed = Fixture::new();
+    bed.days(3);
+    bed.machine
+        .free
+        .store(bed.config.free_bytes_min - 1, Ordering::Relaxed);
+    bed.history.settle();
+    bed.send("a", bed.now(), &[("t", 7.0)]);
+    assert_eq!(bed.values(), [0.0, 1.0, 2.0]);
+}
+
+#[test]
 fn a_full_disk_evicts_files_and_recording_resumes() {
     let bed = Fixture::new();
     bed.days(3);

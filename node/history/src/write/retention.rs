@@ -78,6 +78,10 @@ pub(super) fn reclaim_space(
         // from all parts only if something else keeps filling the disk.
         sizes.sort_by_key(|(bytes, _)| Reverse(*bytes));
         let is_urgent = free < config.free_bytes_min / 4 * 3;
+        if !is_urgent && total < config.bytes_max - config.bytes_max / 16 {
+            // A filling disk rejects new reports before it costs acknowledged ones.
+            return Ok(room);
+        }
         let parts = sizes.iter().take(if is_urgent { sizes.len() } else { 1 });
         let mut oldest = parts.filter_map(|(_, folder)| {
             let oldest = folder.periods().ok()?.into_iter().next()?;

@@ -304,7 +304,7 @@ impl Parameters {
             Problem::invalid(
                 "query:cursor",
                 "foreign",
-                "this cursor does not come from this list",
+                "this cursor does not come from this list, or is older than a repair of the cluster: start at the first page",
             )
         })
     }

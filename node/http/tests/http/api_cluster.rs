@@ -48,6 +48,12 @@ async fn cluster_changes_require_json() {
         ("tokens", "{\"ttl_seconds\":60}", 201, "token 60"),
         ("tokens", "{}", 201, "token 3600"),
         ("gossip-key/rotate", "{}", 204, "rotate"),
+        (
+            "replicas",
+            "{\"replicas\":5}",
+            204,
+            "SetReplicas { count: 5 }",
+        ),
         ("replace-after", "{\"seconds\":60}", 204, "replace Some(60)"),
         ("replace-after", "{\"seconds\":null}", 204, "replace None"),
     ] {
@@ -67,6 +73,8 @@ async fn cluster_changes_require_json() {
         ("nodes/3/remove", "{\"farce\":true}"),
         ("replace-after", "{\"seconds\":29}"),
         ("replace-after", "{}"),
+        ("replicas", "{\"replicas\":4}"),
+        ("repair", "{\"lost_nodes\":[]}"),
         ("connections/rebalance", "{\"rate\":0}"),
         ("connections/rebalance", "{\"rate\":10001}"),
     ];

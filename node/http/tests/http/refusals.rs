@@ -33,7 +33,9 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         503,
         "no-quorum",
         true,
-        Some("the device's shard has no reachable owner: ownership is moving, or quorum is lost"),
+        Some(
+            "the device's shard has no reachable owner: ownership is moving, or quorum is lost. Retry, or run `umbel ctl status`",
+        ),
     ),
     (
         Refused::StorageFull,

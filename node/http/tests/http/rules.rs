@@ -235,11 +235,11 @@ async fn a_growing_backlog_causes_backpressure_and_then_overload() {
     let mut room = backpressure("c", "in", 5000).unwrap();
     assert!(room.as_mut().now_or_never().is_none());
 
-    let is_acknowledged = start(&api, &message(Some("a"), "in", "{}"))
+    let settled = start(&api, &message(Some("a"), "in", "{}"))
         .pending
         .remove(0)
         .await;
-    assert!(!is_acknowledged);
+    assert!(settled.result().is_err());
     assert!(
         status(&api, "r")
             .await

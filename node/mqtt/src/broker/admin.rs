@@ -1,21 +1,22 @@
 //! Broker operations for operators and the HTTP API.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use umbel_actors::PublishAdmission;
+use umbel_actors::{PublishAdmission, ports::BoxFuture};
 use umbel_core::{
+    backoff::{Backoff, Jitter},
     device::Kind,
     ids::{ClientId, SessionEpoch},
     message::{Message, Qos},
-    streams::Author,
+    streams::{Author, Provenance, Publisher},
     time::Timestamp,
     topic::{TopicError, check_name},
 };
 
 use super::{
-    Attempt, Broker,
+    Broker, OUTAGE_TIMEOUT, Pending, RetryContext, Settled,
     mailbox::Mailbox,
     metrics::{self, Totals},
     ticket::Outcome,
@@ -23,6 +24,13 @@ use super::{
 
 /// Maximum page size.
 const PAGE_MAX: usize = 1_000;
+/// Retries of a message that hits a quota, about ten seconds in total.
+const QUOTA_RETRIES: u32 = 8;
+const RETRY_BACKOFF: Backoff = Backoff {
+    first: Duration::from_millis(50),
+    max: Duration::from_secs(4),
+    jitter: Jitter::None,
+};
 
 /// A client's session, as operators see it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -155,6 +163,11 @@ impl Broker {
         self.connections.disconnect_revoked(is_revoked)
     }
 
+    /// Disconnects the local clients of a shard as a drain does, and returns their number.
+    pub async fn disconnect_shard(&self, shard: umbel_core::ids::ShardId) -> usize {
+        self.connections.disconnect_shard(shard).await
+    }
+
     /// Returns the local clients that authenticated as a matching principal. Scans all connections.
     pub fn clients_of_principals(&self, is_one: &dyn Fn(&str) -> bool) -> Vec<ClientId> {
         self.connections.clients_of_principals(is_one)
@@ -172,6 +185,48 @@ impl Broker {
         message: Message,
         author: Author<'_>,
     ) -> Result<(), PublishError> {
+        self.accept_external(message, author, false)
+            .await?
+            .settled()
+            .await
+            .result()
+    }
+
+    /// Like [`Self::publish_external`], but retries the failed parts, also through an outage.
+    pub async fn publish_with_retries(&self, message: Message) -> Result<(), PublishError> {
+        let began = tokio::time::Instant::now();
+        let author = Author::Trusted;
+        let mut settled = self
+            .accept_external(message.clone(), author, true)
+            .await?
+            .settled()
+            .await;
+        let mut rejections = 0;
+        for attempt in 0.. {
+            rejections += u32::from(settled.outcome != Outcome::Unavailable);
+            if !settled.has_retry()
+                || rejections > QUOTA_RETRIES
+                || began.elapsed() >= OUTAGE_TIMEOUT
+            {
+                break;
+            }
+            tokio::time::sleep(RETRY_BACKOFF.delay(attempt, 0)).await;
+            let retried = settled.retry(RetryContext {
+                common: &self.common,
+                message: &message,
+                author,
+            });
+            settled = retried.settled().await;
+        }
+        settled.result()
+    }
+
+    async fn accept_external(
+        &self,
+        message: Message,
+        author: Author<'_>,
+        is_patient: bool,
+    ) -> Result<Pending, PublishError> {
         check_name(&message.topic, &self.common.config.topics).map_err(PublishError::Topic)?;
         if message.retain && message.topic.starts_with('$') {
             return Err(PublishError::Retain);
@@ -181,30 +236,48 @@ impl Broker {
         {
             return Err(PublishError::Unavailable);
         }
-        let accepted = self.connections.accept(
-            message,
-            Attempt::Only(author),
-            false,
-            PublishAdmission::default(),
-        );
-        publish_result(accepted.outcome().await)
+        Ok(self
+            .connections
+            .accept(message, author, is_patient, PublishAdmission::default()))
     }
 
-    /// Like [`Self::publish_as`], but routes the message before it returns, so that calls keep their order.
-    pub fn start_publish(
+    /// Like [`Self::publish_as`], but routes the message before it returns.
+    #[cfg(test)]
+    pub(super) fn start_publish(
         &self,
         message: Message,
         author: Author<'_>,
     ) -> impl Future<Output = Result<(), PublishError>> + use<> {
-        let accepted = check_name(&message.topic, &self.common.config.topics).map(|()| {
-            self.connections.accept(
-                message,
-                Attempt::Only(author),
-                false,
-                PublishAdmission::default(),
-            )
-        });
-        async { publish_result(accepted.map_err(PublishError::Topic)?.outcome().await) }
+        let accepted = self
+            .connections
+            .accept(message, author, false, PublishAdmission::default());
+        async { accepted.settled().await.result() }
+    }
+
+    /// Publishes the result of a rule. Routes it before returning, so that calls keep their order.
+    pub fn republish(
+        &self,
+        message: Message,
+        publisher: &Publisher<'_>,
+        provenance: &Provenance,
+    ) -> Result<BoxFuture<'static, Settled>, PublishError> {
+        check_name(&message.topic, &self.common.config.topics).map_err(PublishError::Topic)?;
+        let author = Author::Rule(publisher, provenance);
+        let accepted =
+            self.connections
+                .accept(message.clone(), author, false, PublishAdmission::default());
+        if matches!(accepted, Pending::Ready(_)) {
+            return Ok(Box::pin(accepted.settled()));
+        }
+
+        let result = RuleResult {
+            message,
+            publisher: publisher.clone().into_owned(),
+            provenance: provenance.clone(),
+        };
+        Ok(Box::pin(
+            async move { result.bind(accepted.settled().await) },
+        ))
     }
 
     pub fn connected(&self) -> usize {
@@ -264,11 +337,36 @@ impl Broker {
     }
 }
 
-const fn publish_result(outcome: Outcome) -> Result<(), PublishError> {
-    match outcome {
-        Outcome::Done | Outcome::NoMatch => Ok(()),
-        Outcome::QuotaExceeded => Err(PublishError::QuotaExceeded),
-        Outcome::TooLarge => Err(PublishError::TooLarge),
-        Outcome::Unavailable => Err(PublishError::Unavailable),
+struct RuleResult {
+    message: Message,
+    publisher: Publisher<'static>,
+    provenance: Provenance,
+}
+
+impl RuleResult {
+    /// Makes a retry use this result instead of the message that triggered the rule.
+    fn bind(self, settled: Settled) -> Settled {
+        if !settled.has_retry() {
+            return settled;
+        }
+        Settled::or_retry(settled.outcome, move |context| {
+            let retried = settled.retry(RetryContext {
+                common: context.common,
+                message: &self.message,
+                author: Author::Rule(&self.publisher, &self.provenance),
+            });
+            retried.map(move |settled| self.bind(settled))
+        })
+    }
+}
+
+impl Settled {
+    pub const fn result(&self) -> Result<(), PublishError> {
+        match self.outcome {
+            Outcome::Done | Outcome::NoMatch => Ok(()),
+            Outcome::QuotaExceeded => Err(PublishError::QuotaExceeded),
+            Outcome::TooLarge => Err(PublishError::TooLarge),
+            Outcome::Unavailable => Err(PublishError::Unavailable),
+        }
     }
 }

@@ -19,7 +19,8 @@ use super::{
     connections::Connections,
     reject,
     retry::RetryPolicy,
-    ticket::{Outcome, Pending, start},
+    settled::Settled,
+    ticket::{Outcome, Pending, start_settled},
 };
 use crate::reason::ReasonCode;
 
@@ -74,7 +75,7 @@ impl Connections {
             },
         };
         let this = Arc::clone(self);
-        start(Box::pin(async move {
+        start_settled(Box::pin(async move {
             let (told, outcome) = match this.send_to_owner(&device, request).await {
                 Ok(told) => (told, Outcome::Done),
                 Err(why @ Refused::Overloaded) => (
@@ -87,7 +88,10 @@ impl Connections {
                 ),
             };
             answer(&this, told);
-            outcome
+            Settled::or_retry(outcome, move |context| {
+                this.handle_execution_message(context.message)
+                    .unwrap_or(Pending::Ready(outcome))
+            })
         }))
     }
 

@@ -10,7 +10,7 @@ use umbel_core::{
     artifacts::streams, cluster::Release, ids::ClientId, message::Message, streams::Author,
 };
 
-use super::Broker;
+use super::{Broker, Settled};
 
 pub trait Rules: Send + Sync {
     /// Runs the rules for a message that enters the cluster. Returns `None` if none matches its topic.
@@ -31,8 +31,8 @@ pub struct RuleEffects {
     pub is_taken: bool,
     /// The message names a rule through basic ingest, and is not delivered to subscribers.
     pub is_consumed: bool,
-    /// The actions that have not finished. Each resolves to `false` if the publisher should send the message again.
-    pub pending: Vec<BoxFuture<'static, bool>>,
+    /// The actions that have not finished.
+    pub pending: Vec<BoxFuture<'static, Settled>>,
 }
 
 pub trait Artifacts: Send + Sync {

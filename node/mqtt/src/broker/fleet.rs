@@ -3,7 +3,7 @@
 use std::{fmt, sync::Weak, time::Duration};
 
 use umbel_actors::{
-    Committed, Executions, Missed, PublishAdmission, PublishTurn, Refused, TapOutcome,
+    Committed, Executions, Missed, PublishAdmission, PublishTurn, Receipt, Refused, TapOutcome,
     ports::BoxFuture,
 };
 use umbel_core::{
@@ -134,6 +134,9 @@ pub trait FleetPort: Send + Sync + 'static {
     fn tap(&self, _message: &Message, _author: Author<'_>) -> TapOutcome {
         TapOutcome::default()
     }
+
+    /// Repeats the failed history writes of a message.
+    fn retry_history(&self, _message: &Message, _author: Author<'_>, _receipt: &Receipt) {}
 
     /// Runs only the profile's interpretation for a retried message.
     fn interpret_again(&self, _message: &Message, _author: Author<'_>) -> Option<Committed> {
@@ -271,6 +274,12 @@ impl<T: FleetPort> FleetPort for Weak<T> {
     fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
         let tapped = self.upgrade().map(|fleet| fleet.tap(message, author));
         tapped.unwrap_or_default()
+    }
+
+    fn retry_history(&self, message: &Message, author: Author<'_>, receipt: &Receipt) {
+        if let Some(fleet) = self.upgrade() {
+            fleet.retry_history(message, author, receipt);
+        }
     }
 
     fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use umbel_actors::{
-    Committed, Executions, FleetRouter, Missed, PublishTurn, Refused, Superseded, TapOutcome,
-    ports::BoxFuture,
+    Committed, Executions, FleetRouter, Missed, PublishTurn, Receipt, Refused, Superseded,
+    TapOutcome, ports::BoxFuture,
 };
 use umbel_core::{
     device::Connect,
@@ -85,6 +85,10 @@ impl FleetPort for FleetRouter {
 
     fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
         Self::tap(self, message, author)
+    }
+
+    fn retry_history(&self, message: &Message, author: Author<'_>, receipt: &Receipt) {
+        Self::retry_history(self, message, author, receipt);
     }
 
     fn interpret_again(&self, message: &Message, author: Author<'_>) -> Option<Committed> {

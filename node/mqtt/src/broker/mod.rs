@@ -47,6 +47,7 @@ mod routing;
 mod rows;
 mod serve;
 mod sessions;
+mod settled;
 #[cfg(test)]
 mod tests;
 mod ticket;
@@ -80,11 +81,13 @@ pub use overload::BacklogWatch;
 pub use peers::{NoPeers, Peers};
 pub use provisioning::{Provisioning, ProvisioningResponse, Requester};
 pub(crate) use reject::Rejection;
-pub(crate) use routing::{Attempt, Tapped};
+pub(crate) use retry::OUTAGE_TIMEOUT;
 pub use routing::{RetainedPage, RetainedUnavailable};
 pub use rows::queued_message;
 pub(crate) use sessions::NewSubscription;
 pub use sessions::{PolicyResolver, Recovered};
+pub(crate) use settled::RetryContext;
+pub use settled::Settled;
 pub(crate) use ticket::{Outcome, Pending, Ticket};
 
 /// The MQTT broker of one node.

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use umbel_core::message::Qos;
-
 use super::ticket::Outcome;
+
+/// Time for which a publisher that cannot be told of a failure waits for a shard without an owner.
+/// After a reconnect, it would send its messages to all other recipients again.
+pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The reaction to a busy shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +17,10 @@ pub(crate) enum RetryPolicy {
     /// so a lasting failure disconnects them. A message for a full shared subscription is therefore
     /// dropped, as for any other subscriber.
     NeverLegacyClient,
+    /// Like [`Self::Never`], for a retained message that its subscribers already have.
+    RetainOnly,
+    /// Like [`Self::Never`], for an inbound bridge.
+    Bridge,
     /// Retry for a while. Used for the cluster's own messages, such as events and deltas, which no
     /// client retries. Waiting delays only the device concerned.
     WhileBusy,
@@ -47,18 +53,25 @@ impl RetryPolicy {
     /// that are never resent wait out a slow election.
     pub(crate) const fn owner_timeout(self) -> Duration {
         match self {
-            Self::Never | Self::NeverLegacyClient => Duration::from_secs(2),
+            Self::Never | Self::NeverLegacyClient | Self::RetainOnly | Self::Bridge => {
+                Duration::from_secs(2)
+            },
             Self::WhileBusy => Duration::from_secs(6),
             Self::Will => Duration::from_mins(1),
         }
     }
 
-    /// Timeout for the delivery to a shard's sessions. The owner recognizes these retries. It would
-    /// take a retry by an MQTT 3.1.1 session for a new message, which QoS 2 must avoid.
-    pub(crate) const fn delivery_timeout(self, qos: Qos) -> Duration {
-        match (self, qos) {
-            (Self::NeverLegacyClient, Qos::ExactlyOnce) => Duration::from_secs(20),
-            _ => self.owner_timeout(),
+    /// Returns whether a message keeps its place in a shard's queue during an outage.
+    pub(crate) const fn outlasts_outage(self) -> bool {
+        matches!(self, Self::NeverLegacyClient | Self::Bridge)
+    }
+
+    /// Timeout for the delivery to a shard's sessions.
+    pub(crate) const fn delivery_timeout(self) -> Duration {
+        if self.outlasts_outage() {
+            OUTAGE_TIMEOUT
+        } else {
+            self.owner_timeout()
         }
     }
 

@@ -9,9 +9,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use umbel_actors::{Receipt, ports::BoxFuture};
+use umbel_actors::{PublishAdmission, Receipt, ports::BoxFuture};
 use umbel_core::{streams::NotStored, supervision::critical};
 use umbel_storage::ProposeError;
+
+use super::settled::Settled;
 
 /// The result of a broker operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +82,7 @@ impl Pending {
     pub(crate) fn known(&self) -> Option<Outcome> {
         match self {
             Self::Ready(outcome) => Some(*outcome),
-            Self::Waiting(Ticket::Completer(inner)) => inner.lock().outcome,
+            Self::Waiting(Ticket::Completer(inner)) => inner.lock().outcome(),
             Self::Waiting(Ticket::History(receipt)) => receipt.result().map(Outcome::from),
         }
     }
@@ -88,6 +90,42 @@ impl Pending {
     /// Waits for the outcome.
     pub(crate) async fn outcome(self) -> Outcome {
         std::future::poll_fn(|cx| self.poll(cx)).await
+    }
+
+    pub(crate) fn has_retry(&self) -> bool {
+        match self {
+            Self::Ready(_) => false,
+            Self::Waiting(Ticket::Completer(inner)) => inner
+                .lock()
+                .settled
+                .as_ref()
+                .is_some_and(Settled::has_retry),
+            Self::Waiting(Ticket::History(_)) => true,
+        }
+    }
+
+    /// Takes the retry of a known outcome. Only the first of several waiters gets it.
+    pub(crate) fn take_settled(&self) -> Option<Settled> {
+        match self {
+            Self::Ready(outcome) => Some(Settled::new(*outcome)),
+            Self::Waiting(Ticket::Completer(inner)) => {
+                let mut inner = inner.lock();
+                let outcome = inner.outcome()?;
+                inner.settled.replace(Settled::new(outcome))
+            },
+            Self::Waiting(Ticket::History(receipt)) => {
+                Some(Settled::from_history(receipt.result()?, receipt.clone()))
+            },
+        }
+    }
+
+    /// Like [`Self::outcome`], but keeps the retry of a failure.
+    pub(crate) async fn settled(self) -> Settled {
+        let outcome = std::future::poll_fn(|cx| self.poll(cx)).await;
+        if outcome.is_done() {
+            return Settled::new(outcome);
+        }
+        self.take_settled().unwrap_or(Settled::FAILED)
     }
 
     /// Completes when both have completed.
@@ -98,35 +136,74 @@ impl Pending {
             (Self::Ready(done), waiting) | (waiting, Self::Ready(done)) if done.is_done() => {
                 waiting
             },
-            (one, other) => start(Box::pin(async move {
-                let first = one.outcome().await;
-                first.and(other.outcome().await)
+            (one, other) => start_settled(Box::pin(async move {
+                let first = one.settled().await;
+                first.and(other.settled().await)
             })),
         }
     }
 
     /// Maps the outcome, immediately if it is known.
     pub(crate) fn then(self, then: impl FnOnce(Outcome) -> Outcome + Send + 'static) -> Self {
+        self.map(|mut settled| {
+            settled.outcome = then(settled.outcome);
+            settled
+        })
+    }
+
+    /// Keeps the admission's permit, if it has one, until the work is done.
+    pub(crate) fn holding(self, admission: PublishAdmission) -> Self {
+        let Some(permit) = admission.permit else {
+            return self;
+        };
+        self.then(move |outcome| {
+            drop(permit);
+            outcome
+        })
+    }
+
+    /// Like [`Self::then`], for the outcome and its retry.
+    pub(crate) fn map(self, map: impl FnOnce(Settled) -> Settled + Send + 'static) -> Self {
         match self {
-            Self::Ready(outcome) => Self::Ready(then(outcome)),
+            Self::Ready(outcome) => map(Settled::new(outcome)).into(),
             waiting @ Self::Waiting(_) => {
-                start(Box::pin(async move { then(waiting.outcome().await) }))
+                start_settled(Box::pin(async move { map(waiting.settled().await) }))
             },
         }
+    }
+}
+
+impl From<Settled> for Pending {
+    fn from(settled: Settled) -> Self {
+        if !settled.has_retry() {
+            return Self::Ready(settled.outcome);
+        }
+        let (completer, ticket) = Ticket::pair();
+        completer.settle(settled);
+        Self::Waiting(ticket)
     }
 }
 
 /// Polls `work` once on this thread, and spawns it if it is pending.
 ///
 /// The inline first poll keeps operations in the order in which they were started.
-pub(crate) fn start(mut work: BoxFuture<'static, Outcome>) -> Pending {
+pub(crate) fn start(work: BoxFuture<'static, Outcome>) -> Pending {
+    poll_or_spawn(work, Settled::new)
+}
+
+/// Like [`start`], for work that can be retried.
+pub(crate) fn start_settled(work: BoxFuture<'static, Settled>) -> Pending {
+    poll_or_spawn(work, std::convert::identity)
+}
+
+fn poll_or_spawn<T: 'static>(mut work: BoxFuture<'static, T>, settle: fn(T) -> Settled) -> Pending {
     let mut cx = Context::from_waker(Waker::noop());
     if let Poll::Ready(outcome) = work.as_mut().poll(&mut cx) {
-        return Pending::Ready(outcome);
+        return settle(outcome).into();
     }
     let (settler, ticket) = Ticket::pair();
     tokio::spawn(async move {
-        settler.complete(work.await);
+        settler.settle(settle(work.await));
     });
     Pending::Waiting(ticket)
 }
@@ -152,8 +229,14 @@ pub(crate) struct Completer(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Inner {
-    outcome: Option<Outcome>,
+    settled: Option<Settled>,
     waiters: Vec<Waker>,
+}
+
+impl Inner {
+    fn outcome(&self) -> Option<Outcome> {
+        self.settled.as_ref().map(|settled| settled.outcome)
+    }
 }
 
 impl Ticket {
@@ -167,7 +250,7 @@ impl Ticket {
             Self::Completer(inner) => inner.lock(),
             Self::History(receipt) => return receipt.poll(cx).map(Outcome::from),
         };
-        if let Some(outcome) = inner.outcome {
+        if let Some(outcome) = inner.outcome() {
             return Poll::Ready(outcome);
         }
         if !inner
@@ -183,16 +266,20 @@ impl Ticket {
 
 impl Completer {
     pub(crate) fn complete(self, outcome: Outcome) {
-        self.set_outcome(outcome);
+        self.set_outcome(Settled::new(outcome));
     }
 
-    fn set_outcome(&self, outcome: Outcome) {
+    pub(crate) fn settle(self, settled: Settled) {
+        self.set_outcome(settled);
+    }
+
+    fn set_outcome(&self, settled: Settled) {
         let waiters = {
             let mut inner = self.0.lock();
-            if inner.outcome.is_some() {
+            if inner.settled.is_some() {
                 return;
             }
-            inner.outcome = Some(outcome);
+            inner.settled = Some(settled);
             std::mem::take(&mut inner.waiters)
         };
         for waiter in waiters {
@@ -203,7 +290,7 @@ impl Completer {
 
 impl Drop for Completer {
     fn drop(&mut self) {
-        self.set_outcome(Outcome::Unavailable);
+        self.set_outcome(Settled::FAILED);
     }
 }
 

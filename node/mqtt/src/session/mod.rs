@@ -177,7 +177,7 @@ impl Session {
     /// behind the unread packets.
     pub fn wants_input(&self) -> bool {
         !self.is_holding()
-            && (self.pace.has_capacity() || self.is_finishing)
+            && (self.pace.has_capacity() && !self.has_retry_backlog() || self.is_finishing)
             && self.replies.len() < usize::from(self.broker.config().receive_maximum.max(1)) * 2
     }
 

@@ -13,7 +13,7 @@ use umbel_core::{
 
 use super::{RequestError, Session, detail_of, reply::AckKind};
 use crate::{
-    broker::{Attempt, Connections, Inbound, Outcome, Pending, Ticket, metrics},
+    broker::{Connections, Inbound, Outcome, Pending, Ticket, metrics},
     close::{Close, CloseCause},
     outgoing::Outgoing,
     packet::{Ack, AckProperties, Packet, Publish},
@@ -46,20 +46,18 @@ impl Session {
         match (qos, id) {
             (Qos::AtLeastOnce, Some(id)) => {
                 let message = self.message(publish);
-                let mut again = self.retry_mode(&message);
-                let attempt = again.attempt(self.author());
-                let effect = self
-                    .broker
-                    .accept(message, attempt, !self.speaks_v5(), admission);
+                let again = self.retry_mode(&message);
+                let effect =
+                    self.broker
+                        .accept(message, self.author(), !self.speaks_v5(), admission);
                 self.reply_to(again, AckKind::PubAck(id), effect, out)
             },
             (Qos::ExactlyOnce, Some(id)) => self.take_exactly_once(publish, id, admission, out),
             (Qos::AtMostOnce, _) => {
                 // QoS 0 has no acknowledgment, so the work continues in the background.
-                let attempt = Attempt::Only(self.author());
                 drop(
                     self.broker
-                        .accept(self.message(publish), attempt, false, admission),
+                        .accept(self.message(publish), self.author(), false, admission),
                 );
                 Ok(())
             },
@@ -241,19 +239,19 @@ impl Session {
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         let message = self.message(publish);
-        let mut again = self.retry_mode(&message);
-        let pending =
-            self.begin_exactly_once(message, id, again.attempt(self.author()), admission)?;
+        let again = self.retry_mode(&message);
+        let pending = self.begin_exactly_once(id, || {
+            self.broker
+                .accept(message, self.author(), !self.speaks_v5(), admission)
+        })?;
         self.reply_to(again, AckKind::PubRec(id), pending, out)
     }
 
     /// Processes a QoS 2 message and records its identifier. PUBREC waits for both.
     pub(super) fn begin_exactly_once(
         &self,
-        message: Message,
         id: NonZeroU16,
-        attempt: Attempt<'_>,
-        admission: PublishAdmission,
+        start_effect: impl FnOnce() -> Pending,
     ) -> Result<Pending, Close> {
         let (settler, ticket) = Ticket::pair();
         let pending = Pending::Waiting(ticket);
@@ -268,9 +266,7 @@ impl Session {
         if self.mailbox.is_proxy() {
             Connections::track_inbound(&self.mailbox, id, &pending);
         }
-        let effect = self
-            .broker
-            .accept(message, attempt, !self.speaks_v5(), admission);
+        let effect = start_effect();
         self.broker
             .remember_identifier(&self.mailbox, self.epoch, id, effect, settler);
         Ok(pending)

@@ -1,8 +1,8 @@
 //! Retries messages from MQTT 3.1 and 3.1.1 clients that cannot be stored right now.
 //!
 //! Their PUBACK has no reason code, so the only rejection is a disconnect, which would mark the
-//! device offline. The session instead delays the acknowledgment and retries the messages in order,
-//! as the client would after a reconnect. Only a lasting failure closes the connection.
+//! device offline. The session instead delays the acknowledgment and retries the failed parts of its
+//! messages in order. Only a lasting failure closes the connection.
 //!
 //! Shadow requests are excluded. An update must be applied once, so the fleet router retries them
 //! under one request ID.
@@ -20,7 +20,6 @@ use umbel_actors::{PublishAdmission, PublishTurn, ports::BoxFuture};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     message::Message,
-    streams::Author,
     topic::aws::{self, AwsTopic},
 };
 
@@ -29,7 +28,7 @@ use super::{
     reply::{AckKind, Reply},
 };
 use crate::{
-    broker::{Attempt, Outcome, Retrying, Tapped},
+    broker::{OUTAGE_TIMEOUT, Outcome, RetryContext, Retrying},
     close::Close,
 };
 
@@ -37,8 +36,10 @@ use crate::{
 /// the client should try another node.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Initial retry delay. It doubles, because each retry duplicates the message for subscribers that
-/// already have it.
+/// Unacknowledged packets at which a retrying session stops reading. A busy shard rejects the messages
+/// behind a rejected one, so the retries could not catch up with a steady stream.
+const BACKLOG_MAX: usize = 16;
+
 const BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(200),
     max: Duration::from_secs(4),
@@ -46,10 +47,14 @@ const BACKOFF: Backoff = Backoff {
 };
 
 pub(super) struct RetryState {
+    began: Instant,
+    /// The start of [`RETRY_TIMEOUT`]. Overload and outages postpone it.
     since: Instant,
     /// The end of the current backoff.
     due: Instant,
     retries: u32,
+    /// The last failure was a busy shard or a quota.
+    is_rejected: bool,
     /// The backoff and the wait for admission. Locked only to make the session `Sync`.
     next: Option<parking_lot::Mutex<BoxFuture<'static, PublishAdmission>>>,
     _counted: Retrying,
@@ -66,8 +71,8 @@ impl fmt::Debug for RetryState {
 pub(super) enum Retry {
     /// No retry. The client gets the error.
     Never,
-    /// The session retries this message.
-    BySession(Box<(Message, Option<Tapped>)>),
+    /// The session retries this message. Includes the start of its last attempt.
+    BySession(Box<(Message, Instant)>),
     /// The fleet router retries shadow requests.
     ByRouter,
 }
@@ -79,39 +84,50 @@ impl Retry {
             Self::Never | Self::ByRouter => None,
         }
     }
-
-    pub(super) fn attempt<'a>(&'a mut self, author: Author<'a>) -> Attempt<'a> {
-        match self {
-            Self::BySession(held) => Attempt::Retryable(author, &mut held.1),
-            Self::Never | Self::ByRouter => Attempt::Only(author),
-        }
-    }
 }
 
 impl Session {
+    pub(super) fn has_retry_backlog(&self) -> bool {
+        self.replies.len() >= BACKLOG_MAX
+            && self
+                .trouble
+                .as_ref()
+                .is_some_and(|trouble| trouble.is_rejected)
+    }
+
     pub(super) fn retry_mode(&self, message: &Message) -> Retry {
         if matches!(aws::parse(&message.topic), Some(AwsTopic::Shadow(_))) {
             Retry::ByRouter
         } else if self.speaks_v5() {
             Retry::Never
         } else {
-            Retry::BySession(Box::new((message.clone(), None)))
+            Retry::BySession(Box::new((message.clone(), Instant::now())))
         }
     }
 
     /// Schedules a retry of a failed message. Returns false if there is none.
     pub(super) fn schedule_retry(&mut self, reply: &Reply, outcome: Outcome) -> bool {
-        let may_pass = matches!(outcome, Outcome::QuotaExceeded | Outcome::Unavailable);
-        if !may_pass || reply.retry.message().is_none() {
-            self.trouble = None;
+        let since = match (&reply.retry, outcome) {
+            (Retry::BySession(_), Outcome::QuotaExceeded) => Instant::now(),
+            // The attempt has already waited for an owner.
+            (Retry::BySession(held), Outcome::Unavailable) => held.1,
+            _ => {
+                self.trouble = None;
+                return false;
+            },
+        };
+        if !reply.after.has_retry() {
             return false;
         }
+
         let backpressure = Arc::clone(&self.broker.backpressure);
         let trouble = self.trouble.get_or_insert_with(|| {
             Box::new(RetryState {
-                since: Instant::now(),
+                began: since,
+                since,
                 due: Instant::now(),
                 retries: 0,
+                is_rejected: false,
                 next: None,
                 _counted: backpressure.begin_retries(),
             })
@@ -120,9 +136,18 @@ impl Session {
             // Overload is no reason to disconnect.
             trouble.since = Instant::now();
         }
+        trouble.is_rejected = outcome == Outcome::QuotaExceeded;
+        if !trouble.is_rejected
+            && trouble.began.elapsed() < OUTAGE_TIMEOUT
+            && backpressure.has_ownerless_shard()
+        {
+            // If other nodes can reach that shard, the link checks move the client.
+            trouble.since = Instant::now();
+        }
         if trouble.since.elapsed() >= RETRY_TIMEOUT {
             return false;
         }
+
         let pause = sleep(BACKOFF.delay(trouble.retries, 0));
         trouble.due = pause.deadline();
         trouble.next = Some(parking_lot::Mutex::new(Box::pin(async move {
@@ -151,31 +176,43 @@ impl Session {
         Poll::Ready(self.retry_failed(admission))
     }
 
-    /// Retries failed messages in order. An accepted message is repeated only if an earlier one on
-    /// its topic failed, so that the latest state arrives last.
+    /// Retries the failed parts of all messages, in order.
     fn retry_failed(&mut self, mut admission: PublishAdmission) -> Result<(), Close> {
         let mut replies = std::mem::take(&mut self.replies);
-        let mut missed = BTreeSet::new();
+        let mut overwritten = BTreeSet::new();
         for reply in &mut replies {
-            let Some(message) = reply.retry.message() else {
+            let Retry::BySession(held) = &mut reply.retry else {
                 continue;
             };
-            let is_missing = reply.after.known().is_some_and(|known| !known.is_done());
-            if !is_missing && !missed.contains(&message.topic) {
-                continue;
+            let (message, attempted_at) = &mut **held;
+            let context = RetryContext {
+                common: &self.broker.common,
+                message,
+                author: self.author(),
+            };
+
+            let failed = reply
+                .after
+                .take_settled()
+                .filter(|settled| !settled.outcome.is_done());
+            let writes_state = failed.as_ref().is_some_and(|failed| failed.writes_state);
+            if let Some(failed) = failed {
+                *attempted_at = Instant::now();
+                // The first message holds the permit of the whole round.
+                let admission = std::mem::take(&mut admission);
+                let retry = || failed.retry(context).holding(admission);
+                reply.after = if let AckKind::PubRec(id) = reply.what {
+                    self.begin_exactly_once(id, retry)?
+                } else {
+                    retry()
+                };
             }
-            missed.insert(message.topic.clone());
-            let message = message.clone();
-            // The first message holds the permit of the whole round.
-            let admission = std::mem::take(&mut admission);
-            let attempt = reply.retry.attempt(self.author());
-            if let AckKind::PubRec(id) = reply.what {
-                // QoS 2: never restart a message that succeeded or is in progress.
-                if is_missing {
-                    reply.after = self.begin_exactly_once(message, id, attempt, admission)?;
-                }
-            } else {
-                reply.after = self.broker.accept(message, attempt, true, admission);
+
+            if writes_state {
+                overwritten.insert(context.message.topic.clone());
+            } else if overwritten.contains(&context.message.topic) {
+                let rewritten = self.broker.routing.rewrite_state(context);
+                reply.after = reply.after.clone().and(rewritten);
             }
         }
         self.replies = replies;

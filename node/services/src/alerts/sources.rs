@@ -84,7 +84,11 @@ impl Sources {
             Condition::Certificate(within) => {
                 self.certificates(*within, now).await.map_err(unserved)
             },
-            Condition::Node => Ok(self.nodes().await),
+            Condition::Node => {
+                let mut evaluation = self.nodes().await;
+                evaluation.findings.extend(self.backups().await);
+                Ok(evaluation)
+            },
             Condition::Sink(max_lag) => Ok(self.sinks(*max_lag).await),
             Condition::Site(max_lag) => self.sites(*max_lag, now).await.map_err(unserved),
         };
@@ -216,7 +220,21 @@ impl Sources {
         let nodes = self.cluster.nodes().await;
         let troubles: Vec<_> = nodes.iter().filter_map(describe_unhealthy).collect();
         let orphans = self.router.unreachable_shards().len();
-        Evaluation::from_iter([Finding::for_nodes(&troubles, nodes.len(), orphans)])
+        let disks = nodes.iter().filter_map(|node| {
+            let warning = node
+                .why
+                .iter()
+                .find(|why| why.starts_with(crate::cluster::LOW_DISK_PREFIX))?;
+            Some(Finding::for_disk(node.id, warning))
+        });
+        let health = Finding::for_nodes(&troubles, nodes.len(), orphans);
+        std::iter::once(health).chain(disks).collect()
+    }
+
+    async fn backups(&self) -> Option<Finding> {
+        let status = self.cluster.backup_status().await;
+        let finding = Finding::for_backups(status.overdue, &status.summary);
+        status.schedule.map(|_| finding)
     }
 
     async fn sinks(&self, max_lag: Duration) -> Evaluation {

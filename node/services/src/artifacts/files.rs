@@ -32,14 +32,14 @@ pub struct Files {
 }
 
 impl Files {
-    pub(super) fn new(data_dir: &Path) -> Self {
+    pub fn new(data_dir: &Path) -> Self {
         Self {
             dir: data_dir.join("artifacts").into(),
             reads: Semaphore::new(READS_MAX),
         }
     }
 
-    fn path(&self, digest: &Digest) -> PathBuf {
+    pub fn path(&self, digest: &Digest) -> PathBuf {
         self.dir.join(hex::encode(digest))
     }
 

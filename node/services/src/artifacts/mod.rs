@@ -4,6 +4,7 @@ mod files;
 pub(crate) mod replication;
 
 use std::{
+    collections::BTreeMap,
     path::Path,
     sync::{Arc, Weak},
     time::Duration,
@@ -25,8 +26,7 @@ use umbel_core::{
 };
 use umbel_mqtt::broker::{Broker, extensions::Artifacts};
 
-use self::files::Files;
-pub use self::replication::start;
+pub use self::{files::Files, replication::start};
 use crate::certificates::Vault;
 
 /// The lifetime of a URL in a job document, as on AWS.
@@ -77,10 +77,14 @@ impl ArtifactStore {
     }
 
     fn all(&self) -> Vec<Artifact> {
+        self.named().into_values().collect()
+    }
+
+    pub(crate) fn named(&self) -> BTreeMap<Name, Artifact> {
         let catalog = self.catalog();
         catalog
             .list(Kind::Artifact, None)
-            .filter_map(|(name, _)| catalog.artifact(name))
+            .filter_map(|(name, _)| Some((name.clone(), catalog.artifact(name)?)))
             .collect()
     }
 

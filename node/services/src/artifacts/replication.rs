@@ -84,7 +84,7 @@ impl NodeRpc for FetchArtifact {
 }
 
 impl FetchArtifact {
-    async fn fetch(self, cluster: &ClusterService) -> Result<(), String> {
+    pub(crate) async fn fetch(self, cluster: &ClusterService) -> Result<(), String> {
         let (Self { digest, size }, store) = (self, &cluster.0.artifacts);
         let _turn = store.fetching.lock().await;
         if store.files.size(&digest).await == Some(size) {

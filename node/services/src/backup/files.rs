@@ -1,9 +1,11 @@
-//! Adds the history and the media files of all nodes to a backup. They follow the shards, so every
+//! Adds history, media and firmware files to a backup. They follow the shards, so every
 //! file that a backed-up event refers to already exists.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use tokio::time::Instant;
 use umbel_core::{
+    artifacts::Artifact,
     cluster::{ClusterMap, NodeState},
     events::{FileId, MediaFile, MediaLocation},
     ids::NodeId,
@@ -12,13 +14,14 @@ use umbel_history::{Snapshot, Stage};
 use umbel_media::{CHUNK_BYTES_MAX, MediaError};
 
 use super::{
-    format::{Checksum, Extras, FileHeader, Frame},
+    format::{Checksum, Extras, FileHeader, Frame, HistoryOrigin, Omission},
     rpc::{ListHistory, ListMedia, OpenHistory},
     write::{
         BackupWriteError::{self, Failed},
-        Writer,
+        Tolerance, Writer,
     },
 };
+use crate::artifacts::replication::FetchArtifact;
 
 /// Allows for the local copy of a history file of many gigabytes. Calls to a node that is down fail
 /// immediately.
@@ -27,19 +30,92 @@ const RPC_TIMEOUT: Duration = Duration::from_mins(10);
 const PAGE_SIZE: u32 = 10_000;
 
 impl Writer {
-    pub(super) async fn history_archives(
+    pub(super) async fn history_origins(
         &self,
         map: &ClusterMap,
-        extras: Extras,
-    ) -> Result<Vec<String>, BackupWriteError> {
-        let mut names = Vec::new();
-        for (origin, node) in &map.nodes {
-            let is_included = extras.history && map.history_holder(*origin).is_some();
-            if node.profile.roles.shards && !is_included {
-                names.extend(self.cluster.archive_name(*origin).await.map_err(Failed)?);
+    ) -> Result<Vec<HistoryOrigin>, BackupWriteError> {
+        let mut origins = Vec::new();
+        for (&id, node) in &map.nodes {
+            if node.profile.roles.shards {
+                origins.push(HistoryOrigin {
+                    node: id.0,
+                    removed_at: map
+                        .departures
+                        .get(&id)
+                        .map(|departure| departure.at.millis()),
+                    is_lost: map.history_holder(id).is_none(),
+                    archive: self.cluster.archive_name(id).await.map_err(Failed)?,
+                });
             }
         }
-        Ok(names)
+        Ok(origins)
+    }
+
+    pub(super) async fn write_firmware(&self) -> Result<(), BackupWriteError> {
+        let mut written = BTreeSet::new();
+        for (name, artifact) in self.cluster.0.artifacts.named() {
+            if written.contains(&artifact.sha256) {
+                continue;
+            }
+            match self.write_artifact(&artifact).await {
+                Ok(()) => written.extend([artifact.sha256]),
+                Err(Failed(why)) => {
+                    let why = format!("cannot read the file of the artifact {name}: {why}");
+                    self.omit(Omission::Firmware(name.to_string()), why).await?;
+                },
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_artifact(&self, artifact: &Artifact) -> Result<(), BackupWriteError> {
+        FetchArtifact::from(artifact)
+            .fetch(&self.cluster)
+            .await
+            .map_err(Failed)?;
+        let files = &self.cluster.0.artifacts.files;
+
+        let mut checksum = Checksum::default();
+        self.write_frame(Frame::File(FileHeader::Firmware(artifact.sha256)))
+            .await?;
+        while checksum.bytes < artifact.size {
+            let range = checksum.bytes..artifact.size.min(checksum.bytes + CHUNK_BYTES_MAX as u64);
+            let part = match files.read(&artifact.sha256, vec![range]).await {
+                Ok(parts) => parts.concat(),
+                Err(error) => return self.abandon(error.to_string()).await,
+            };
+            checksum.update(&part);
+            self.write_frame(Frame::Part(part)).await?;
+        }
+        self.write_frame(Frame::FileEnd(checksum)).await
+    }
+
+    /// Ends the open file and fails. A partial backup can then continue.
+    async fn abandon(&self, why: String) -> Result<(), BackupWriteError> {
+        self.write_frame(Frame::Abandoned).await?;
+        Err(Failed(why))
+    }
+
+    /// Fails unless the backup is partial.
+    async fn omit(&self, omission: Omission, why: String) -> Result<(), BackupWriteError> {
+        if !self.is_partial() {
+            return Err(Failed(why));
+        }
+        tracing::warn!(why, "a partial backup leaves out files");
+        self.write_frame(Frame::Omitted(omission)).await
+    }
+
+    /// Fails before any data is read, so that retries do not load a degraded cluster.
+    pub(super) fn check_file_holders(&self, map: &ClusterMap) -> Result<(), BackupWriteError> {
+        for (id, node) in map.members() {
+            if node.state != NodeState::Joining && !self.reaches(id) {
+                return Err(Failed(format!(
+                    "cannot read the files of node {id}: it is unreachable"
+                )));
+            }
+        }
+        check_no_removal(map, map)
     }
 
     /// `before` is the cluster map at the start of the backup.
@@ -49,7 +125,6 @@ impl Writer {
         extras: Extras,
     ) -> Result<(), BackupWriteError> {
         let map = self.cluster.0.control_plane.map();
-        check_no_removal(before, &map)?;
         for (&node, entry) in &map.nodes {
             let Some(holder) = map
                 .history_holder(node)
@@ -57,20 +132,25 @@ impl Writer {
             else {
                 continue;
             };
-            let name_holder = |error| match error {
-                Failed(why) => Failed(format!("cannot read the files of node {holder}: {why}")),
-                BackupWriteError::ClientDisconnected => error,
+            let copy = async {
+                check_no_removal(before, &map)?;
+                if extras.history {
+                    self.write_history(holder, node).await?;
+                }
+                if extras.media && holder == node {
+                    self.write_media(node).await?;
+                }
+                check_no_removal(before, &self.cluster.0.control_plane.map())
             };
-            if extras.history {
-                self.write_history(holder, node)
-                    .await
-                    .map_err(name_holder)?;
-            }
-            if extras.media && holder == node {
-                self.write_media(node).await.map_err(name_holder)?;
+            match copy.await {
+                Err(Failed(why)) => {
+                    let why = format!("cannot read the files of node {holder}: {why}");
+                    self.omit(Omission::Files(node.0), why).await?;
+                },
+                result => result?,
             }
         }
-        check_no_removal(before, &self.cluster.0.control_plane.map())
+        Ok(())
     }
 
     async fn write_history(&self, holder: NodeId, origin: NodeId) -> Result<(), BackupWriteError> {
@@ -79,33 +159,53 @@ impl Writer {
                 .cluster
                 .call(holder, ListHistory { origin, stage }, RPC_TIMEOUT);
             for path in paths.await.map_err(Failed)? {
-                let request = OpenHistory {
-                    origin,
-                    path: path.clone(),
-                };
-                let origin = origin.0;
-                let checksum = match self
-                    .cluster
-                    .call(holder, request, RPC_TIMEOUT)
-                    .await
-                    .map_err(Failed)?
-                {
-                    Snapshot::Open(ticket) => {
-                        self.write_frame(Frame::File(FileHeader::History { origin, path }))
-                            .await?;
-                        self.write_parts(holder, ticket).await?
+                let began = Instant::now();
+                let result = self.write_history_file(holder, origin, path).await;
+                // A node that is down or hangs would fail for each further file too.
+                let responds = self.reaches(holder) && began.elapsed() < RPC_TIMEOUT;
+                match result {
+                    Err(Failed(why)) if responds => {
+                        self.omit(Omission::Files(origin.0), why).await?;
                     },
-                    Snapshot::Damaged => {
-                        self.write_frame(Frame::File(FileHeader::Damaged { origin, path }))
-                            .await?;
-                        Checksum::default()
-                    },
-                    Snapshot::Deleted => continue,
-                };
-                self.write_frame(Frame::FileEnd(checksum)).await?;
+                    result => result?,
+                }
             }
         }
         Ok(())
+    }
+
+    async fn write_history_file(
+        &self,
+        holder: NodeId,
+        origin: NodeId,
+        path: String,
+    ) -> Result<(), BackupWriteError> {
+        let request = OpenHistory {
+            origin,
+            path: path.clone(),
+        };
+        let snapshot = self.cluster.call(holder, request, RPC_TIMEOUT).await;
+
+        let origin = origin.0;
+        let checksum = match snapshot.map_err(Failed)? {
+            Snapshot::Open(ticket) => {
+                self.write_frame(Frame::File(FileHeader::History { origin, path }))
+                    .await?;
+                self.write_parts(holder, ticket).await?
+            },
+            Snapshot::Damaged if self.tolerance == Tolerance::Nothing => {
+                return Err(Failed(format!(
+                    "the history file {path} is damaged: move it away"
+                )));
+            },
+            Snapshot::Damaged => {
+                self.write_frame(Frame::File(FileHeader::Damaged { origin, path }))
+                    .await?;
+                Checksum::default()
+            },
+            Snapshot::Deleted => return Ok(()),
+        };
+        self.write_frame(Frame::FileEnd(checksum)).await
     }
 
     async fn write_media(&self, node: NodeId) -> Result<(), BackupWriteError> {
@@ -152,7 +252,7 @@ impl Writer {
             {
                 Ok(part) => part,
                 Err(MediaError::Gone) => return self.write_frame(Frame::Abandoned).await,
-                Err(error) => return Err(Failed(error.to_string())),
+                Err(error) => return self.abandon(error.to_string()).await,
             };
             checksum.update(&part);
             self.write_frame(Frame::Part(part.into())).await?;

@@ -17,6 +17,8 @@ const FORMAT: u8 = 2;
 const FORMAT_WITH_KEY: u8 = 3;
 /// Format 4 adds history and media files after the catalog.
 const FORMAT_WITH_FILES: u8 = 4;
+/// Format 5 adds firmware files and [`Frame::Omitted`]. Format 6 is an [encrypted](super::encryption) backup.
+const FORMAT_WITH_OMISSIONS: u8 = 5;
 /// Larger than any frame that is written. A greater length indicates corruption.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 /// Kind, length, checksum.
@@ -39,6 +41,34 @@ pub struct Manifest {
     /// The S3 archives that may exist for histories that are not in this backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history_archives: Vec<String>,
+    /// Every node that recorded history. Empty before release 0.4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub histories: Vec<HistoryOrigin>,
+    /// The release whose formats the rows have, if it is older than `release`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row_release: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HistoryOrigin {
+    pub node: u64,
+    /// The time of its removal, in Unix milliseconds.
+    pub removed_at: Option<u64>,
+    /// Its history was lost before the backup.
+    pub is_lost: bool,
+    /// The name of its S3 archive, which may not exist.
+    pub archive: Option<String>,
+}
+
+/// Data that a backup could not read.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Omission {
+    Shard(u16),
+    /// Some or all history and media files of this node.
+    Files(u64),
+    /// The file of this artifact.
+    Firmware(String),
 }
 
 /// The data that a backup contains besides the replicated data.
@@ -46,6 +76,8 @@ pub struct Manifest {
 pub struct Extras {
     pub history: bool,
     pub media: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub firmware: bool,
 }
 
 impl Extras {
@@ -73,6 +105,8 @@ pub enum FileHeader {
         path: String,
     },
     Media(FileId),
+    /// The file with this SHA-256.
+    Firmware([u8; 32]),
 }
 
 /// The total size and the checksum of a sequence of parts.
@@ -130,6 +164,8 @@ pub enum Frame {
     FileEnd(Checksum),
     /// Discards the parts since the last header: the shard starts over on a new owner, or the file was deleted.
     Abandoned,
+    /// Takes the place of a shard or of files.
+    Omitted(Omission),
     End(End),
 }
 
@@ -146,14 +182,15 @@ pub enum FormatError {
     /// The cluster aborted the backup for this reason.
     #[error("no backup was made: {0}")]
     Aborted(String),
-    #[error("read: {0}")]
+    #[error(transparent)]
     Io(#[from] io::Error),
 }
 
-/// Returns the magic and the format byte.
-pub fn encode_file_header(has_key: bool, has_files: bool) -> Vec<u8> {
+/// Returns the magic and the oldest format that can hold the backup.
+pub fn encode_file_header(has_key: bool, extras: Extras, is_partial: bool) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
-    bytes.push(match (has_files, has_key) {
+    bytes.push(match (!extras.is_empty(), has_key) {
+        _ if is_partial || extras.firmware => FORMAT_WITH_OMISSIONS,
         (true, _) => FORMAT_WITH_FILES,
         (false, true) => FORMAT_WITH_KEY,
         (false, false) => FORMAT,
@@ -173,6 +210,7 @@ impl Frame {
             Self::Key(key) => (8, json(key)),
             Self::File(header) => (9, json(header)),
             Self::FileEnd(checksum) => (10, json(checksum)),
+            Self::Omitted(omission) => (11, json(omission)),
         };
         encode_frame(kind, &body)
     }
@@ -212,7 +250,7 @@ impl<R: Read> Reader<R> {
             .read_exact(&mut start)
             .map_err(|error| map_eof(error, FormatError::Magic))?;
         match start {
-            [magic @ .., 1..=FORMAT_WITH_FILES] if magic == *MAGIC => Ok(Self {
+            [magic @ .., 1..=FORMAT_WITH_OMISSIONS] if magic == *MAGIC => Ok(Self {
                 input,
                 at: start.len() as u64,
             }),
@@ -256,6 +294,7 @@ impl<R: Read> Reader<R> {
             8 => Frame::Key(read(at, &body)?),
             9 => Frame::File(read(at, &body)?),
             10 => Frame::FileEnd(read(at, &body)?),
+            11 => Frame::Omitted(read(at, &body)?),
             other => return Err(damaged(format!("unknown kind {other}"))),
         })
     }
@@ -302,6 +341,8 @@ mod tests {
                 release: "0.1.0".to_owned(),
                 extras: Extras::default(),
                 history_archives: Vec::new(),
+                histories: Vec::new(),
+                row_release: None,
             }),
             Frame::Shard(ShardHeader {
                 shard: 0,
@@ -320,7 +361,7 @@ mod tests {
     }
 
     fn file() -> Vec<u8> {
-        let mut bytes = encode_file_header(false, false);
+        let mut bytes = encode_file_header(false, Extras::default(), false);
         bytes.extend(sample().iter().flat_map(Frame::encode));
         bytes
     }
@@ -345,7 +386,7 @@ mod tests {
 
     #[test]
     fn an_aborted_backup_reports_the_reason() {
-        let mut bytes = encode_file_header(false, false);
+        let mut bytes = encode_file_header(false, Extras::default(), false);
         bytes.extend(encode_abort_frame("shard 3: nobody owns it"));
         let why = frames(&bytes).unwrap_err().to_string();
         assert_eq!(why, "no backup was made: shard 3: nobody owns it");
@@ -371,7 +412,7 @@ mod tests {
             key: "b".to_owned(),
         };
         let end = Frame::End(End { shards: 0 });
-        let mut bytes = encode_file_header(true, false);
+        let mut bytes = encode_file_header(true, Extras::default(), false);
         bytes.extend(Frame::Key(key.clone()).encode());
         bytes.extend(end.encode());
         assert!(bytes.starts_with(b"UMBB\x03\x08"));
@@ -379,13 +420,21 @@ mod tests {
     }
 
     #[test]
-    fn the_frames_of_format_4_are_fixed() {
-        assert_eq!(encode_file_header(true, true), b"UMBB\x04");
+    fn the_frames_of_formats_4_and_5_are_fixed() {
+        let extras = Extras {
+            history: true,
+            ..Extras::default()
+        };
+        assert_eq!(encode_file_header(true, extras, false), b"UMBB\x04");
+        assert_eq!(encode_file_header(true, extras, true), b"UMBB\x05");
         for (kind, body) in [
             (9, r#"{"history":{"origin":2,"path":"a"}}"#),
             (9, r#"{"damaged":{"origin":2,"path":"a"}}"#),
             (9, r#"{"media":{"at":1,"nonce":2}}"#),
             (10, r#"{"bytes":1,"crc32":2}"#),
+            (11, r#"{"shard":1}"#),
+            (11, r#"{"files":1}"#),
+            (11, r#"{"firmware":"a"}"#),
         ] {
             let frame = encode_frame(kind, body.as_bytes());
             let file = [b"UMBB\x04", &frame[..]].concat();
@@ -401,8 +450,8 @@ mod tests {
         let mut bytes = file();
         bytes[4] = 1;
         assert_eq!(frames(&bytes).unwrap(), sample());
-        bytes[4] = FORMAT_WITH_FILES + 1;
-        assert!(matches!(frames(&bytes), Err(FormatError::Format(5))));
+        bytes[4] = 7;
+        assert!(matches!(frames(&bytes), Err(FormatError::Format(7))));
     }
 
     #[test]

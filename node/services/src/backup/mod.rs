@@ -1,12 +1,19 @@
-//! The backup file format, and the stream that writes a backup of a running cluster.
+//! The backup file format, the stream that writes a backup of a running cluster, and the schedule.
 
+mod destination;
+pub mod encryption;
 mod files;
 pub mod format;
 mod passphrase;
 pub(crate) mod rpc;
+mod schedule;
+mod status;
 mod write;
 
 pub use self::{
-    passphrase::{WrappedKey, read_passphrase},
-    write::stream,
+    destination::Destination,
+    passphrase::{WrappedKey, check_passphrase, read_passphrase},
+    schedule::BackupSettings,
+    status::{BackupStatus, ScheduleState, describe},
+    write::{Tolerance, stream},
 };

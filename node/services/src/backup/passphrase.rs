@@ -29,9 +29,7 @@ pub struct WrappedKey {
 impl WrappedKey {
     /// Encrypts `key`. Takes tens of milliseconds and 19 MiB.
     pub fn new(key: &Secret, passphrase: &str) -> Result<Self> {
-        if passphrase.chars().count() < CHARACTERS_MIN {
-            bail!("a passphrase must have at least {CHARACTERS_MIN} characters");
-        }
+        check_passphrase(passphrase)?;
         let salt: [u8; 16] = rand::rng().random();
         let text = BASE64.encode(key.expose());
         match derive_cipher(passphrase, &salt)?.encrypt(WRAPPED_KEY_AAD, &text) {
@@ -62,11 +60,23 @@ pub fn read_passphrase(path: &Path) -> Result<String> {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-fn derive_cipher(passphrase: &str, salt: &[u8]) -> Result<SecretCipher> {
+/// Rejects a passphrase that is too short for a new backup.
+pub fn check_passphrase(passphrase: &str) -> Result<()> {
+    if passphrase.chars().count() < CHARACTERS_MIN {
+        bail!("a passphrase must have at least {CHARACTERS_MIN} characters");
+    }
+    Ok(())
+}
+
+pub(super) fn derive_key(passphrase: &str, salt: &[u8]) -> Result<Secret> {
     let mut key = vec![0; 32];
     let stretched = Argon2::default().hash_password_into(passphrase.as_bytes(), salt, &mut key);
     stretched.map_err(|error| anyhow::anyhow!("{error}"))?;
-    match SecretCipher::new(&Secret::new(key)) {
+    Ok(Secret::new(key))
+}
+
+fn derive_cipher(passphrase: &str, salt: &[u8]) -> Result<SecretCipher> {
+    match SecretCipher::new(&derive_key(passphrase, salt)?) {
         Some(sealer) => Ok(sealer),
         None => bail!("cannot derive a key from the passphrase"),
     }

@@ -1,10 +1,11 @@
-//! Requests for the files on a node's disk.
+//! Requests for the files on a node's disk, and for its view of the scheduled backups.
 
 use serde::{Deserialize, Serialize};
 use umbel_actors::responses;
 use umbel_core::{events::FileId, ids::NodeId};
 use umbel_history::{Snapshot, Stage};
 
+use super::status::ScheduleReport;
 use crate::cluster::{
     ClusterService,
     rpc::{NodeRpc, requests},
@@ -15,6 +16,7 @@ requests! {
         ListHistory(ListHistory) since V0_3,
         OpenHistory(OpenHistory) since V0_3,
         ListMedia(ListMedia) since V0_3,
+        Schedule(GetSchedule) since V0_4,
     }
 }
 
@@ -24,6 +26,7 @@ responses! {
         Paths(Vec<String>),
         Ticket(Snapshot<u64>),
         Media(Vec<(FileId, u64)>),
+        Schedule(Option<Box<ScheduleReport>>),
     }
 }
 
@@ -79,5 +82,17 @@ impl NodeRpc for ListMedia {
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         let files = cluster.media().list(self.after, self.limit as usize).await;
         files.map_err(|error| error.to_string())
+    }
+}
+
+/// The reply is `None` if the node has no schedule.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetSchedule;
+
+impl NodeRpc for GetSchedule {
+    type Reply = Option<Box<ScheduleReport>>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        Ok(cluster.0.backups.report().map(Box::new))
     }
 }

@@ -5,14 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use umbel_core::{
+    cluster::Release,
     ids::{NodeId, ShardId},
     time::Timestamp,
 };
+use umbel_storage::nodes::Reachability;
 
 use super::{
     format::{
-        Checksum, End, Extras, Frame, Manifest, ShardEnd, ShardHeader, encode_abort_frame,
-        encode_file_header,
+        Checksum, End, Extras, Frame, Manifest, Omission, ShardEnd, ShardHeader,
+        encode_abort_frame, encode_file_header,
     },
     passphrase::WrappedKey,
 };
@@ -32,17 +34,32 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Time for the abort frame to be sent before the connection is aborted.
 const ABORT_FLUSH_DELAY: Duration = Duration::from_millis(200);
 
+/// The data that a backup may leave out instead of failing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tolerance {
+    /// For a backup that displaces older ones.
+    Nothing,
+    DamagedHistory,
+    /// Unavailable shards, and all files that cannot be read.
+    Partial,
+}
+
 /// Streams a backup. An error ends the stream without the end frame.
 pub fn stream(
     cluster: ClusterService,
     key: Option<WrappedKey>,
     extras: Extras,
+    tolerance: Tolerance,
     now: Timestamp,
 ) -> BackupStream {
     let (sender, receiver) = mpsc::channel(FRAME_QUEUE_CAPACITY);
     // Detached: the task stops when the receiver is dropped.
     drop(tokio::spawn(async move {
-        let writer = Writer { cluster, sender };
+        let writer = Writer {
+            cluster,
+            tolerance,
+            sender,
+        };
         match writer.run(key, extras, now).await {
             Ok(()) => tracing::info!("backup complete"),
             Err(BackupWriteError::ClientDisconnected) => {
@@ -50,8 +67,13 @@ pub fn stream(
             },
             Err(BackupWriteError::Failed(why)) => {
                 tracing::warn!(%why, "backup failed");
+                let advice = if writer.is_partial() {
+                    ""
+                } else {
+                    ". To back up only the available data, add --partial"
+                };
                 let told = format!(
-                    "{why}. See `umbel ctl shards --trouble` and `umbel ctl nodes`, and retry when they show no problems"
+                    "{why}. See `umbel ctl shards --trouble` and `umbel ctl nodes`, and retry when they show no problems{advice}"
                 );
                 drop(writer.write_bytes(encode_abort_frame(&told)).await);
                 // End the stream with an error, so that no client mistakes it for complete.
@@ -73,10 +95,15 @@ pub(super) enum BackupWriteError {
 
 pub(super) struct Writer {
     pub(super) cluster: ClusterService,
+    pub(super) tolerance: Tolerance,
     sender: mpsc::Sender<Result<Bytes, OperatorError>>,
 }
 
 impl Writer {
+    pub(super) fn is_partial(&self) -> bool {
+        self.tolerance == Tolerance::Partial
+    }
+
     async fn run(
         &self,
         key: Option<WrappedKey>,
@@ -84,36 +111,83 @@ impl Writer {
         now: Timestamp,
     ) -> Result<(), BackupWriteError> {
         let shards = self.cluster.shard_count();
-        self.write_bytes(encode_file_header(key.is_some(), !extras.is_empty()))
+        self.write_bytes(encode_file_header(key.is_some(), extras, self.is_partial()))
             .await?;
         let map = self.cluster.0.control_plane.map();
+        if (extras.history || extras.media) && !self.is_partial() {
+            self.check_file_holders(&map)?;
+        }
+        let histories = self.history_origins(&map).await?;
+        let excluded = histories
+            .iter()
+            .filter(|origin| origin.is_lost || !extras.history);
+        let oldest = self.cluster.0.nodes.oldest_release();
         let manifest = Manifest {
             cluster: self.cluster.cluster_id(),
             shards,
             created_at: now.millis(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             extras,
-            history_archives: self.history_archives(&map, extras).await?,
+            history_archives: excluded
+                .filter_map(|origin| origin.archive.clone())
+                .collect(),
+            histories,
+            row_release: (oldest < Release::THIS).then(|| oldest.to_string()),
         };
         self.write_frame(Frame::Manifest(manifest)).await?;
         if let Some(key) = key {
             self.write_frame(Frame::Key(key)).await?;
         }
-        for shard in (0..shards).map(ShardId) {
-            self.write_shard(shard).await?;
-        }
+        self.write_shards(shards).await?;
         if self.cluster.has_catalog() {
-            self.write_shard(ShardId::META).await?;
+            self.write_shard(ShardId::META, ATTEMPTS).await?;
         }
-        if !extras.is_empty() {
+        if extras.history || extras.media {
             Box::pin(self.write_files(&map, extras)).await?;
+        }
+        if extras.firmware {
+            Box::pin(self.write_firmware()).await?;
         }
         self.write_frame(Frame::End(End { shards })).await
     }
 
-    async fn write_shard(&self, shard: ShardId) -> Result<(), BackupWriteError> {
+    async fn write_shards(&self, shards: u16) -> Result<(), BackupWriteError> {
+        let mut has_waited = false;
+        for shard in (0..shards).map(ShardId) {
+            // The attempts for the first unavailable shard gave all elections enough time.
+            let is_down = has_waited
+                && !self
+                    .cluster
+                    .owner(shard)
+                    .is_some_and(|node| self.reaches(node));
+            match self
+                .write_shard(shard, if is_down { 1 } else { ATTEMPTS })
+                .await
+            {
+                Err(BackupWriteError::Failed(why)) if self.is_partial() => {
+                    tracing::warn!(why, "a partial backup leaves out a shard");
+                    has_waited = true;
+                    self.write_frame(Frame::Omitted(Omission::Shard(shard.0)))
+                        .await?;
+                },
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn reaches(&self, node: NodeId) -> bool {
+        let nodes = &self.cluster.0.nodes;
+        node == nodes.me()
+            || nodes
+                .peers()
+                .iter()
+                .any(|peer| peer.node == node && peer.reach == Reachability::Connected)
+    }
+
+    async fn write_shard(&self, shard: ShardId, attempts: u32) -> Result<(), BackupWriteError> {
         let mut last = String::new();
-        for attempt in 0..ATTEMPTS {
+        for attempt in 0..attempts {
             if attempt > 0 {
                 tokio::time::sleep(RETRY_DELAY).await;
             }

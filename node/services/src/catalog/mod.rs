@@ -48,7 +48,9 @@ pub enum Refused {
     #[error(transparent)]
     Forbidden(#[from] EscalationError),
     /// The meta group has no quorum: nothing was changed.
-    #[error("the cluster has no quorum, so it cannot accept changes")]
+    #[error(
+        "the cluster has no quorum, so it cannot accept changes: start the nodes that `umbel ctl node list` shows as down"
+    )]
     NoQuorum,
     /// The leader's disk is full: nothing was changed.
     #[error("the disk is full; changes are rejected until space is available")]

@@ -1,12 +1,13 @@
 //! The interface for changes to the cluster map, and its implementation on the meta group.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::{Meta, MetaError};
 use umbel_core::{
-    cluster::{ClusterCommandError, ClusterMap, Command, NodeState},
+    cluster::{ClusterCommandError, ClusterMap, Command, NodeState, RepairError, RepairPlan},
     ids::{NodeId, ShardId},
+    placement::LinkStatus,
 };
 
 use super::model::{OperatorError, Token};
@@ -17,6 +18,20 @@ pub trait ControlPlane: Send + Sync + 'static {
     fn map(&self) -> Arc<ClusterMap>;
     fn command(&self, command: Command) -> BoxFuture<'_, Result<(), OperatorError>>;
     fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, OperatorError>>;
+    fn links(&self) -> LinkStatus {
+        LinkStatus::default()
+    }
+    /// Compares the replicas that survive the loss of these nodes. Changes nothing.
+    fn plan_repair(
+        &self,
+        _lost: BTreeSet<NodeId>,
+        _allow_empty: bool,
+    ) -> BoxFuture<'_, Result<RepairPlan, OperatorError>> {
+        let why = "this node is standalone, so it has no other replicas: restore a backup";
+        Box::pin(std::future::ready(Err(OperatorError::Conflict(
+            why.to_owned(),
+        ))))
+    }
 }
 
 /// The control plane backed by the meta group.
@@ -28,6 +43,29 @@ pub struct MetaControlPlane {
 impl ControlPlane for MetaControlPlane {
     fn map(&self) -> Arc<ClusterMap> {
         self.meta.map()
+    }
+
+    fn links(&self) -> LinkStatus {
+        self.meta.links().borrow().clone()
+    }
+
+    fn plan_repair(
+        &self,
+        lost: BTreeSet<NodeId>,
+        allow_empty: bool,
+    ) -> BoxFuture<'_, Result<RepairPlan, OperatorError>> {
+        Box::pin(async move {
+            self.meta
+                .plan_repair(&lost, allow_empty)
+                .await
+                .map_err(|error| {
+                    if let RepairError::Rejected(rejected) = error {
+                        denied(rejected.into())
+                    } else {
+                        OperatorError::Conflict(error.to_string())
+                    }
+                })
+        })
     }
 
     fn command(&self, command: Command) -> BoxFuture<'_, Result<(), OperatorError>> {
@@ -88,7 +126,7 @@ impl CommandContext {
             )),
             (Self::Remove(node), MetaError::Rejected(ClusterCommandError::Needed { .. })) => {
                 OperatorError::Conflict(format!(
-                    "{error}. Wait until `umbel ctl shards --trouble` shows none, and start nodes that are down; a node that \
+                    "{error}. Wait until `umbel ctl shards --trouble` shows none; a node that \
                      runs leaves by `umbel ctl drain {node} --wait` and `umbel ctl remove {node} --wait`"
                 ))
             },
@@ -118,7 +156,7 @@ fn denied(error: MetaError) -> OperatorError {
         ) => OperatorError::NotFound(why),
         MetaError::Rejected(_) => OperatorError::Conflict(why),
         MetaError::NoQuorum => OperatorError::NoQuorum(
-            "the cluster has no quorum; `umbel ctl nodes` shows which nodes are down".to_owned(),
+            "the cluster has no quorum: start the nodes that `umbel ctl nodes` shows as down. If they are lost, restore a backup or run `umbel cluster recover`".to_owned(),
         ),
         MetaError::Unknown => OperatorError::NoQuorum(
             "the request timed out and may have been applied; check before you retry".to_owned(),

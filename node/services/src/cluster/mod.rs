@@ -6,6 +6,7 @@ mod model;
 mod overload;
 mod rebalance;
 pub(crate) mod removal;
+mod repair;
 mod report;
 pub(crate) mod rpc;
 mod service;
@@ -14,6 +15,7 @@ mod standalone;
 mod usage;
 mod views;
 
+pub(crate) use self::usage::LOW_DISK_PREFIX;
 pub use self::{
     control_plane::{ControlPlane, MetaControlPlane},
     handover::HandoverProgress,
@@ -21,6 +23,7 @@ pub use self::{
     overload::ClusterOverload,
     rebalance::{ConnectionBalance, GatewayConnections, RebalanceResult},
     removal::LOCAL_DATA,
+    repair::{RepairLoss, RepairReport, RepairedShard, SkippedShard},
     report::format_clock_offset,
     rpc::serve,
     service::{ClusterService, LocalNode},

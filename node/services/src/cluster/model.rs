@@ -42,7 +42,7 @@ pub enum NodeState {
     Degraded,
     /// The node's shards or replicas are moving to other nodes.
     Draining,
-    /// The node owns no shards. You can stop it, remove it or return it to service.
+    /// The node owns no shards. Check `safe_to_stop` before you stop it.
     Drained,
     /// Healthy.
     Up,
@@ -50,9 +50,15 @@ pub enum NodeState {
 
 /// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent fields of the API"
+)]
 pub struct Node {
     /// The node ID. It is never reused.
     pub id: u64,
+    /// The name under which an empty node replaces this one. Only nodes with a bootstrap secret have one.
+    pub name: Option<String>,
     /// The health of the node.
     pub state: NodeState,
     /// The reason, if the node is not healthy.
@@ -67,6 +73,12 @@ pub struct Node {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub removal_blocked: Option<String>,
+    /// Whether each shard of the node, and the meta group, has a quorum of healthy replicas on other nodes now.
+    pub safe_to_stop: bool,
+    /// Present if the node is not safe to stop: the reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub stop_blocked: Option<String>,
     /// The address at which other nodes reach this node.
     pub address: Option<String>,
     /// Failure domain.
@@ -167,6 +179,16 @@ pub struct Cluster {
     pub replace_after_seconds: Option<u64>,
     /// The key that encrypts gossip between nodes. A standalone node has none.
     pub gossip_key: Option<GossipKey>,
+    /// The configured number of replicas per shard.
+    pub replicas: u64,
+    /// The running nodes of which you can stop any one without a loss of quorum.
+    pub safe_to_stop: Vec<u64>,
+    /// Weaknesses of the placement, such as a quorum that depends on one node or one zone.
+    pub warnings: Vec<String>,
+    /// Present while `cluster.hold_release` keeps the cluster at the formats of this release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub held_release: Option<String>,
 }
 
 /// Metadata of the gossip encryption key. The key itself is not included.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use umbel_cluster::{ClockOffset, Health, Members, Role, ShardStatus};
 use umbel_core::{
     ids::{NodeId, ShardId, Term},
+    placement::LinkStatus,
     time::Timestamp,
 };
 
@@ -51,6 +52,19 @@ pub(super) fn describe_disk_problems(disk: Health) -> Vec<String> {
     found.map(|(_, words)| words).collect()
 }
 
+/// Describes the network faults of one node.
+pub(super) fn describe_cut_links(node: NodeId, links: &LinkStatus) -> Vec<String> {
+    let peers = links.cuts.iter().filter_map(|link| link.peer_of(node));
+    let cuts = peers.map(|peer| {
+        format!(
+            "its link to node {peer} is cut, although both nodes run: check firewalls and routes"
+        )
+    });
+    let partition = "it is unready and disconnects its clients because of a partition";
+    cuts.chain(links.partition.map(|_| partition.to_owned()))
+        .collect()
+}
+
 /// Describes the largest clock offset to a peer.
 pub(super) fn describe_clock_skew(furthest: ClockOffset) -> String {
     format!(
@@ -91,9 +105,15 @@ pub(crate) struct ReplicaReport {
 impl ReplicaReport {
     pub(crate) fn new(status: ShardStatus, members: Option<Members>) -> Self {
         let list = |nodes: BTreeSet<NodeId>| nodes.into_iter().collect();
+        // A replica on probation does not vote.
+        let role = if status.probation && status.role == Role::Follower {
+            Role::Learner
+        } else {
+            status.role
+        };
         Self {
             shard: status.shard,
-            role: status.role.as_str().to_owned(),
+            role: role.as_str().to_owned(),
             term: status.term,
             applied: status.applied,
             last_log: status.last_log,

@@ -28,7 +28,9 @@ use super::{
     control_plane::ControlPlane,
     handover::HandoverProgress,
     model::{BackupStream, Cluster, Node, OperatorError, Shard, Token},
-    report::{NodeReport, ReplicaReport, describe_clock_skew, describe_disk_problems},
+    report::{
+        NodeReport, ReplicaReport, describe_clock_skew, describe_cut_links, describe_disk_problems,
+    },
     rpc::NodeRpc,
     snapshot_readers::SnapshotReaders,
     usage::{ClusterUsage, UsageLog},
@@ -68,6 +70,7 @@ pub struct LocalNode {
     pub clocks: Option<Arc<ClockOffsets>>,
     pub started_at: Timestamp,
     pub cuts: SnapshotReaders,
+    pub backups: backup::ScheduleState,
     pub usage: UsageLog,
     pub handover: HandoverProgress,
     pub sinks: Arc<umbel_sinks::Sinks>,
@@ -85,12 +88,17 @@ impl ClusterService {
             ReplicaReport::new(status, members)
         });
         let mut ailments = describe_disk_problems(self.0.shards.health());
+        ailments.extend(describe_cut_links(
+            self.0.nodes.me(),
+            &self.0.control_plane.links(),
+        ));
         let clocks = self.0.clocks.as_ref();
         ailments.extend(
             clocks
                 .and_then(|clocks| clocks.local_skew())
                 .map(describe_clock_skew),
         );
+        ailments.extend(self.0.usage.disk_warning());
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at: self.0.started_at,
@@ -149,12 +157,20 @@ impl ClusterService {
         reports
     }
 
-    async fn observe_cluster(&self) -> ClusterObservation {
+    pub(super) async fn observe_cluster(&self) -> ClusterObservation {
         ClusterObservation {
             me: self.0.nodes.me(),
             reports: self.reports().await,
             map: self.0.control_plane.map(),
             peers: self.0.nodes.peers(),
+            cut_links: self
+                .0
+                .control_plane
+                .links()
+                .cuts
+                .into_iter()
+                .map(|link| link.ends().into())
+                .collect(),
         }
     }
 
@@ -274,6 +290,7 @@ impl ClusterService {
         &self,
         passphrase: Option<users::Secret>,
         extras: backup::format::Extras,
+        tolerance: backup::Tolerance,
     ) -> BoxFuture<'_, Result<BackupStream, OperatorError>> {
         let now = self.0.clock.wall();
         Box::pin(async move {
@@ -281,7 +298,7 @@ impl ClusterService {
                 Some(passphrase) => self.wrapped_key(passphrase).await?,
                 None => None,
             };
-            let parts: BackupStream = backup::stream(self.clone(), key, extras, now);
+            let parts: BackupStream = backup::stream(self.clone(), key, extras, tolerance, now);
             Ok(parts)
         })
     }

@@ -76,19 +76,24 @@ pub struct Usage {
     pub dropped_per_second: Option<f64>,
 }
 
+/// Starts the only problem that leaves a node `up`. Peers match this text, so do not change it.
+pub(crate) const LOW_DISK_PREFIX: &str = "its disk is filling up";
 /// One hour.
 const SAMPLES_MAX: usize = 720;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A ring buffer of samples, oldest first.
 #[derive(Default)]
-pub struct UsageLog(Mutex<VecDeque<(Timestamp, Usage)>>);
+pub struct UsageLog {
+    samples: Mutex<VecDeque<(Timestamp, Usage)>>,
+    disk_warning: Mutex<Option<String>>,
+}
 
 impl UsageLog {
     pub const INTERVAL_MILLIS: u64 = 5_000;
 
     pub fn push(&self, at: Timestamp, usage: Usage) {
-        let mut samples = self.0.lock();
+        let mut samples = self.samples.lock();
         // The clock may have been set back.
         samples.retain(|(earlier, _)| *earlier < at);
         if samples.len() == SAMPLES_MAX {
@@ -97,8 +102,16 @@ impl UsageLog {
         samples.push_back((at, usage));
     }
 
+    pub fn set_disk_warning(&self, detail: Option<String>) {
+        *self.disk_warning.lock() = detail.map(|detail| format!("{LOW_DISK_PREFIX}, {detail}"));
+    }
+
+    pub(super) fn disk_warning(&self) -> Option<String> {
+        self.disk_warning.lock().clone()
+    }
+
     pub(super) fn newest(&self, limit: u16) -> Vec<(Timestamp, Usage)> {
-        let samples = self.0.lock();
+        let samples = self.samples.lock();
         let older = samples.len().saturating_sub(limit.into());
         samples.iter().skip(older).copied().collect()
     }

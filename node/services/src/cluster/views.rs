@@ -1,5 +1,7 @@
 //! Operator views of nodes and shards: compares the cluster map with the reported state.
 
+mod redundancy;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -8,7 +10,7 @@ use std::{
 use umbel_core::{
     cluster::{self, ClusterMap, NodeState as Stage},
     ids::{NodeId, ShardId},
-    placement::REPLICAS,
+    placement::replica_count,
 };
 use umbel_storage::nodes::{Peer, Reachability};
 
@@ -29,6 +31,8 @@ pub(super) struct ClusterObservation {
     pub map: Arc<ClusterMap>,
     /// Reachability of the peers.
     pub peers: Vec<Peer>,
+    /// Pairs of running nodes that cannot reach each other.
+    pub cut_links: Vec<(NodeId, NodeId)>,
     /// Received reports, including this node's.
     pub reports: BTreeMap<NodeId, NodeReport>,
 }
@@ -60,6 +64,15 @@ impl ClusterObservation {
             shards_ok: count(shards.iter().filter(|s| s.state == ShardState::Ok).count()),
             replace_after_seconds: self.map.settings.replace_after.map(|after| after.as_secs()),
             gossip_key: self.gossip_key(),
+            replicas: count(replica_count(&self.map)),
+            safe_to_stop: nodes
+                .iter()
+                .filter(up)
+                .filter(|node| node.safe_to_stop)
+                .map(|node| node.id)
+                .collect(),
+            warnings: self.quorum_warnings(),
+            held_release: self.map.held_release().map(|held| held.to_string()),
         }
     }
 
@@ -73,7 +86,10 @@ impl ClusterObservation {
 
     pub(super) fn nodes(&self) -> Vec<Node> {
         let members = self.map.members();
-        members.map(|(id, node)| self.node(id, node)).collect()
+        let quorums = self.quorums();
+        members
+            .map(|(id, node)| self.node(id, node, self.stop_blocker(&quorums, id)))
+            .collect()
     }
 
     pub(super) fn shards(&self) -> Vec<Shard> {
@@ -81,7 +97,7 @@ impl ClusterObservation {
         shards.map(|id| self.shard(*id)).collect()
     }
 
-    fn node(&self, id: NodeId, node: &cluster::Node) -> Node {
+    fn node(&self, id: NodeId, node: &cluster::Node, stop_blocked: Option<String>) -> Node {
         let report = self.reports.get(&id);
         let (state, why) = self.evaluate_node(id, node, report);
         // An unresponsive node is still a member of its Raft groups.
@@ -104,6 +120,14 @@ impl ClusterObservation {
             ),
             drained: matches!(node.state, Stage::Drained | Stage::Leaving),
             removal_blocked: None,
+            name: self
+                .map
+                .names
+                .iter()
+                .find(|(_, holder)| holder.node == id)
+                .map(|(name, _)| name.clone()),
+            safe_to_stop: stop_blocked.is_none(),
+            stop_blocked,
             address: (address.port() != 0).then(|| address.to_string()),
             zone: profile.zone.clone(),
             roles: roles.split(',').map(str::to_owned).collect(),
@@ -152,7 +176,9 @@ impl ClusterObservation {
         if late > 0 {
             why.push(format!("{late} replicas are far behind"));
         }
-        let is_sound = why.is_empty();
+        let is_sound = why
+            .iter()
+            .all(|why| why.starts_with(super::LOW_DISK_PREFIX));
         let is_led =
             !self.map.shards.contains_key(&ShardId::META) || self.owner(ShardId::META).is_some();
         if !is_led {
@@ -160,7 +186,7 @@ impl ClusterObservation {
         }
         let stage = match node.state {
             Stage::Draining => Some("its shards and clients are moving to other nodes".to_owned()),
-            Stage::Drained => Some("it owns nothing and may be stopped or removed".to_owned()),
+            Stage::Drained => Some("it is drained and owns nothing".to_owned()),
             Stage::Leaving => Some(LEAVING_MESSAGE.to_owned()),
             Stage::Joining | Stage::Active | Stage::Removed => None,
         };
@@ -256,7 +282,19 @@ impl ClusterObservation {
             (row.replicas, row.learners)
         });
         let holders: BTreeSet<NodeId> = voters.iter().chain(&learners).copied().collect();
-        let (state, why) = self.evaluate_shard(id, &voters, &holders, &plan);
+        let (mut state, mut why) = self.evaluate_shard(id, &voters, &holders, &plan);
+        if let Some(rebuild) = self.map.repairs.pending(id) {
+            state = ShardState::NoQuorum;
+            let source = rebuild.source;
+            why = vec![self.replica(id, source).damage.map_or_else(
+                || {
+                    format!(
+                        "a repair rebuilds it on node {source}, once all nodes with replicas are up"
+                    )
+                },
+                |damage| format!("its repair is blocked on node {source}: {damage}"),
+            )];
+        }
         Shard {
             id: id.0,
             state,
@@ -393,7 +431,7 @@ impl ClusterObservation {
     fn target_replicas(&self) -> usize {
         let holds = |node: &cluster::Node| node.is_active() && node.profile.roles.shards;
         let holders = self.map.members().filter(|(_, node)| holds(node)).count();
-        holders.clamp(1, REPLICAS)
+        holders.clamp(1, replica_count(&self.map))
     }
 }
 

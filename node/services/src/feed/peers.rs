@@ -71,7 +71,13 @@ async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
     let mut changes = cluster.0.nodes.changes();
     let mut tasks = JoinSet::new();
     let mut asked: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
+    let mut repairs = cluster.repair_count();
     loop {
+        // A repair can undo changes that readers have seen. The relay numbers the notice.
+        let previous = std::mem::replace(&mut repairs, cluster.repair_count());
+        if previous != repairs && sender.send(FeedItem::Lagged { next: 0 }).await.is_err() {
+            return;
+        }
         asked.retain(|_, task| !task.is_finished());
         for peer in cluster.0.nodes.peers() {
             if peer.reach == Reachability::Connected && !asked.contains_key(&peer.node) {

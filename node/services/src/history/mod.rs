@@ -5,6 +5,7 @@ pub(crate) mod handover;
 pub(crate) mod inherited;
 pub mod presence;
 mod recorder;
+mod restore_gaps;
 pub(crate) mod service;
 
 use std::{io, path::Path, sync::Arc, time::Duration};
@@ -15,9 +16,9 @@ use umbel_core::time::Timestamp;
 use umbel_history::{Environment, History, Inherited, Query, QueryResult};
 use umbel_storage::space::{Probe, file_system_probe};
 
-pub use self::archive::ArchiveBucket;
 pub use self::service::{Gaps, HEARTBEAT, HistoryReader, HistoryService, too_large};
 use self::{archive::Archive, recorder::Recorder};
+pub use self::{archive::ArchiveBucket, restore_gaps::RestoreGap};
 
 /// Maximum number of concurrent queries. Each occupies a thread and a core. Further queries wait.
 const READERS_MAX: usize = 4;

@@ -1,16 +1,23 @@
 //! Cluster-wide history queries. Data is stored on the node that owned the device at the time, so
 //! all nodes are queried and the results merged. Unresponsive nodes are always reported.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::{join, join_all};
 use serde::{Deserialize, Serialize};
-use umbel_actors::ports::BoxFuture;
+use umbel_actors::{
+    FleetRouter,
+    ports::BoxFuture,
+    tasks::{Next, Task, TaskHandle},
+};
 use umbel_core::{ids::NodeId, time::Timestamp};
 use umbel_history::{LimitExceeded, Query, QueryResult};
 use utoipa::ToSchema;
 
-use super::archive::query::{ARCHIVE_TIMEOUT, QueryArchive};
+use super::{
+    archive::query::{ARCHIVE_TIMEOUT, QueryArchive},
+    restore_gaps::RestoreGaps,
+};
 use crate::{
     Services,
     cluster::{ClusterService, rpc::NodeRpc},
@@ -92,8 +99,8 @@ pub struct Gaps {
     pub missing_nodes: BTreeSet<u64>,
     /// Nodes that could not read all of their files. Their logs name the files.
     pub damaged_nodes: BTreeSet<u64>,
-    /// Present if a forced removal has lost history of this time range: the nodes that recorded it. The response has only
-    /// their data from the archive in S3, if any.
+    /// Present if a forced removal or a restore has lost history of this time range: the nodes that recorded it. After a
+    /// restore, these are IDs of the former cluster. The response has only their archived or restored data.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[schema(required = false)]
     pub lost_nodes: BTreeSet<u64>,
@@ -116,11 +123,24 @@ impl Gaps {
 
 pub struct HistoryService {
     pub(crate) cluster: ClusterService,
+    restore_gaps: Arc<RestoreGaps>,
 }
 
 impl HistoryService {
-    pub(crate) const fn new(cluster: ClusterService) -> Self {
-        Self { cluster }
+    pub(crate) fn new(cluster: ClusterService, fleet: FleetRouter) -> Self {
+        let restore_gaps = Arc::new(RestoreGaps::new(fleet));
+        Self {
+            cluster,
+            restore_gaps,
+        }
+    }
+
+    /// Loads the gaps early, so that later queries do not depend on a shard.
+    pub fn load_restore_gaps(&self) -> TaskHandle {
+        let task = Task::new("history_restore_gaps").every(Duration::from_secs(1));
+        task.spawn(Arc::clone(&self.restore_gaps), |gaps| {
+            Box::pin(async { Ok(gaps.get().await.map_or(Next::Scheduled, |_| Next::Stop)) })
+        })
     }
 
     /// Queries the history of all nodes.
@@ -175,7 +195,30 @@ impl HistoryService {
         if let Some(reader) = reader {
             self.add_archives(&mut all, reader, unread, &query).await;
         }
+        Box::pin(self.add_restore_gaps(&mut all, &query)).await;
         all
+    }
+
+    async fn add_restore_gaps(&self, all: &mut Gathered, query: &Query) {
+        let Some(gaps) = self.restore_gaps.get().await else {
+            // The result must not look complete.
+            if all.missing.is_empty() {
+                all.missing.insert(self.cluster.0.nodes.me());
+            }
+            return;
+        };
+        let from = self.earliest_time(query);
+        let to = match query {
+            Query::Samples { range, .. }
+            | Query::Series { range, .. }
+            | Query::Timeline { range, .. } => Some(range.to),
+            // Their results also depend on later changes.
+            Query::Outages { .. } | Query::FirstChanges { .. } => None,
+        };
+        let overlapping = gaps
+            .iter()
+            .filter(|gap| from < gap.to && to.is_none_or(|to| gap.from < to));
+        all.lost.extend(overlapping.map(|gap| gap.node));
     }
 
     async fn add_archives(

@@ -4,8 +4,13 @@ use std::future::ready;
 
 use futures_util::FutureExt as _;
 use umbel_actors::ports::BoxFuture;
-use umbel_core::{ids::Name, message::Message, rules::Failure, streams::Author};
-use umbel_mqtt::broker::PublishError;
+use umbel_core::{
+    ids::Name,
+    message::Message,
+    rules::Failure,
+    streams::{Provenance, Publisher},
+};
+use umbel_mqtt::broker::{PublishError, Settled};
 
 use super::RuleEngine;
 
@@ -13,8 +18,8 @@ pub(super) const REPUBLISH: &str = "RepublishAction";
 pub(super) const SINK: &str = "SinkAction";
 const STOPPING: &str = "the node is stopping";
 
-/// A failure, and whether another attempt can succeed.
-type Failed = (Failure, bool);
+/// A failure, and its retry if another attempt can succeed.
+type Failed = (Failure, Option<Settled>);
 pub(super) type Started = BoxFuture<'static, Result<(), Failed>>;
 
 impl RuleEngine {
@@ -28,24 +33,39 @@ impl RuleEngine {
         let stored = sinks.push_result(sink, rule, message)?;
         let sink = sink.clone();
         Ok(Box::pin(async move {
-            stored.await.map_err(|_full| {
+            stored.await.map_err(|retry| {
                 let error = "the spool could not store the result".to_owned();
-                (failure(SINK, sink.as_str(), error), true)
+                (
+                    failure(SINK, sink.as_str(), error),
+                    Some(Settled::from_spools(Err(retry))),
+                )
             })
         }))
     }
 
-    pub(super) fn publish(&self, message: Message, author: Author<'_>) -> Result<Started, String> {
+    pub(super) fn publish(
+        &self,
+        message: Message,
+        publisher: &Publisher<'_>,
+        provenance: &Provenance,
+    ) -> Result<Started, String> {
         let broker = self.broker.upgrade().ok_or(STOPPING)?;
         let topic = message.topic.clone();
-        let published = broker.start_publish(message, author);
+        let routed = match broker.republish(message, publisher, provenance) {
+            Ok(routed) => routed,
+            Err(error) => return Ok(reject(REPUBLISH, &topic, error.to_string())),
+        };
         Ok(Box::pin(async move {
-            published.await.map_err(|error| {
+            let settled = routed.await;
+            settled.result().map_err(|error| {
                 let is_transient = matches!(
                     error,
                     PublishError::Unavailable | PublishError::QuotaExceeded
                 );
-                (failure(REPUBLISH, &topic, error.to_string()), is_transient)
+                (
+                    failure(REPUBLISH, &topic, error.to_string()),
+                    is_transient.then_some(settled),
+                )
             })
         }))
     }
@@ -70,5 +90,5 @@ pub(super) fn failure(action: &'static str, resource: &str, error: String) -> Fa
 }
 
 pub(super) fn reject(action: &'static str, resource: &str, error: String) -> Started {
-    Box::pin(ready(Err((failure(action, resource, error), false))))
+    Box::pin(ready(Err((failure(action, resource, error), None))))
 }

@@ -20,6 +20,7 @@ use umbel_core::{
     rules::{Environment, Input},
     streams::{Provenance, Publisher},
 };
+use umbel_mqtt::broker::Settled;
 
 use self::firing::Firing;
 use super::{ActiveRule, RuleEngine, action::failure, run_blocking, status};
@@ -31,8 +32,8 @@ const TURN_WORK: usize = 16 << 20;
 /// The memory of a waiting step and its task, without the message's content.
 const STEP_BYTES: usize = 2048;
 
-/// Unfinished actions. Each resolves to `false` if the publisher should send the message again.
-type Pending = Vec<BoxFuture<'static, bool>>;
+/// Unfinished actions.
+type Pending = Vec<BoxFuture<'static, Settled>>;
 
 /// A message, and the rules that have yet to read it.
 struct Step<'a> {
@@ -172,7 +173,7 @@ impl<'a> Run<'a> {
                 .backlog
                 .enqueue(self.state.publisher.subject.clone(), bytes, uses_reserve);
         let Some((ticket, engine)) = ticket.zip(engine.this.upgrade()) else {
-            return self.shed();
+            return self.shed(engine);
         };
         let mut run = self.into_owned(&engine);
         vec![Box::pin(async move {
@@ -187,12 +188,12 @@ impl<'a> Run<'a> {
                 let shared = Arc::clone(&engine);
                 let turn = move || (run.advance(&shared, usize::MAX), run);
                 let Some(progress) = run_blocking(&engine.rule_threads, turn).await else {
-                    return false;
+                    return Settled::FAILED;
                 };
                 (is_done, run) = progress;
             }
             drop(ticket);
-            all_succeed(run.state.pending).await
+            settle_all(run.state.pending).await
         })]
     }
 
@@ -202,7 +203,8 @@ impl<'a> Run<'a> {
     }
 
     /// Fails the remaining rules. Their error actions do not run, because they would add to the overload.
-    fn shed(mut self) -> Pending {
+    /// A retry continues with those rules.
+    fn shed(mut self, engine: &RuleEngine) -> Pending {
         let error = "too many messages wait for costly rules on this node".to_owned();
         let failure = failure("Overload", "", error);
         for active in self.steps().flat_map(|step| &step.rules) {
@@ -210,8 +212,14 @@ impl<'a> Run<'a> {
                 .meter
                 .record_failure(&failure, self.step.message.received_at);
         }
-        self.state.pending.push(Box::pin(ready(false)));
-        self.state.pending
+
+        let mut pending = std::mem::take(&mut self.state.pending);
+        let run = self.into_owned(engine);
+        let failed = engine.this.upgrade().map_or(Settled::FAILED, |engine| {
+            Settled::unavailable(move || Box::pin(settle_all(run.start(&engine))))
+        });
+        pending.push(Box::pin(ready(failed)));
+        pending
     }
 
     fn into_owned(self, engine: &RuleEngine) -> Run<'static> {
@@ -286,10 +294,10 @@ impl<'a> Run<'a> {
     }
 }
 
-async fn all_succeed(pending: Pending) -> bool {
-    let mut has_succeeded = true;
+async fn settle_all(pending: Pending) -> Settled {
+    let mut settled = Settled::DONE;
     for actions in pending {
-        has_succeeded &= actions.await;
+        settled = settled.and(actions.await);
     }
-    has_succeeded
+    settled
 }

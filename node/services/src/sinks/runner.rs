@@ -174,7 +174,7 @@ struct SinkHost {
     clock: Arc<dyn Clock>,
     free_bytes: Probe,
     reserve_bytes: u64,
-    /// Free space below which history deletes its oldest files.
+    /// Free space below which history rejects reports.
     history_bytes: u64,
 }
 
@@ -197,6 +197,8 @@ impl Host for SinkHost {
 
     fn open(&self, sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
         Box::pin(async move {
+            // Every connection of a sink or a bridge starts here.
+            umbel_web::outbound::check()?;
             let catalog = self.catalog.upgrade().ok_or(STOPPING)?;
             let key = catalog
                 .encryption_key()
@@ -229,7 +231,7 @@ impl Host for SinkHost {
             let broker = self.broker.upgrade();
             let broker =
                 broker.ok_or_else(|| BridgePublishError::Unavailable(STOPPING.to_owned()))?;
-            let published = broker.publish_external(message).await;
+            let published = broker.publish_with_retries(message).await;
             published.map_err(|refused| match refused {
                 PublishError::Unavailable => BridgePublishError::Unavailable(refused.to_string()),
                 PublishError::QuotaExceeded => BridgePublishError::Busy(refused.to_string()),

@@ -112,7 +112,8 @@ impl SiteService {
         let has_events = has_records && self.store_events(site, batch.events).await;
         let received =
             count_settled(verdicts.iter().copied()) + if has_events { events } else { 0 };
-        let (restores, now) = (rows.links(Some(site)).await?.1, self.now());
+        let restores = self.rollback_marker(rows.links(Some(site)).await?.1);
+        let now = self.now();
         let answered = rows.change(site, |link| {
             let link = link.as_mut().filter(|link| link.verify_secret(shown))?;
             link.record_batch(&batch.greeting, restores, now);

@@ -137,7 +137,7 @@ impl ExchangeLoop {
         Dialer::new(site, &cloud.urls, cloud.ca.as_deref(), secret)
     }
 
-    /// Returns the link, and a marker that changes when this cluster is restored.
+    /// Returns the link, and a marker that changes when this cluster is restored or repaired.
     async fn link(&self) -> Result<(Link, u64), LinkError> {
         let site = &self.party.site;
         let (mut links, restores) = self.sites.site_store()?.links(Some(site)).await?;
@@ -146,7 +146,7 @@ impl ExchangeLoop {
             .filter(|link| link.is_joined() && link.role == self.role);
         Ok((
             link.ok_or_else(|| LinkError::NotLinked(site.clone()))?,
-            restores,
+            self.sites.rollback_marker(restores),
         ))
     }
 

@@ -61,6 +61,11 @@ pub struct SiteService {
 }
 
 impl SiteService {
+    /// Extends the restore marker of the first shard, so that the repair of any shard causes a full resync.
+    fn rollback_marker(&self, restores: u64) -> u64 {
+        restores + u64::from(self.certificates.cluster.repair_count())
+    }
+
     pub fn new(
         settings: SiteSettings,
         certificates: &CertificateService,

@@ -41,12 +41,11 @@ const IN_FLIGHT_MAX: u16 = 64;
 const ACKNOWLEDGEMENTS_MAX: usize = 1 << 18;
 /// Number of devices whose requests can be in flight concurrently.
 const LANES: u16 = 16;
-/// Retries of a message that hits a quota, about ten seconds in total.
-const BUSY_ATTEMPTS: u32 = 8;
 /// The remote broker drops larger packets.
 const PACKET_BYTES_MAX: u32 = 1 << 20;
 /// Session expiry interval requested from the remote broker.
 const SESSION_SECONDS: u32 = 86_400;
+const DELAY_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Receives messages whenever this node is the designated receiver. Never returns.
@@ -234,7 +233,16 @@ impl Session<'_> {
         if let Some(why) = self.failure.get() {
             return Err(why.clone());
         }
-        match self.publish_with_retry(message).await {
+        let mut publishing = self.queue.host.publish(message);
+        let result = loop {
+            match tokio::time::timeout(DELAY_REPORT_INTERVAL, &mut publishing).await {
+                Ok(result) => break result,
+                Err(_elapsed) => stats.record_error(
+                    "an inbound message is delayed: a shard or a disk does not accept it yet",
+                ),
+            }
+        };
+        match result {
             Ok(()) => stats.received(),
             Err(BridgePublishError::Refused(why) | BridgePublishError::Busy(why)) => {
                 stats.lost(LossReason::InboundRefused, 1);
@@ -246,16 +254,6 @@ impl Session<'_> {
             },
         }
         Ok(packet)
-    }
-
-    async fn publish_with_retry(&self, message: Message) -> Result<(), BridgePublishError> {
-        for attempt in 0..BUSY_ATTEMPTS {
-            match self.queue.host.publish(message.clone()).await {
-                Err(BridgePublishError::Busy(_)) => sleep(BACKOFF.delay(attempt, 0)).await,
-                outcome => return outcome,
-            }
-        }
-        self.queue.host.publish(message).await
     }
 
     /// Converts a packet. Returns `None` if it has already passed through this cluster or matches

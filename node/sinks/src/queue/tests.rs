@@ -14,8 +14,8 @@ const LIMITS: SpoolLimits = SpoolLimits {
     when_full: OverflowPolicy::DropNewest,
 };
 
-/// A mock host with this many free bytes, or `None` if unknown.
-struct Disk(Mutex<Option<u64>>);
+/// A mock host with this many free bytes, or `None` if unknown. The files in its folder, if it has one, use up that space.
+struct Disk(Mutex<Option<u64>>, Mutex<PathBuf>);
 
 impl Host for Disk {
     fn node(&self) -> NodeId {
@@ -27,7 +27,12 @@ impl Host for Disk {
     }
 
     fn disk_headroom(&self) -> DiskHeadroom {
-        DiskHeadroom::from_free_bytes(*self.0.lock(), RESERVE, RESERVE * 2)
+        let files = std::fs::read_dir(&*self.1.lock())
+            .into_iter()
+            .flatten()
+            .flatten();
+        let used: u64 = files.map(|file| file.metadata().unwrap().len()).sum();
+        DiskHeadroom::from_free_bytes(self.0.lock().map(|free| free - used), RESERVE, RESERVE * 2)
     }
 
     fn open(&self, _sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
@@ -44,7 +49,7 @@ impl Host for Disk {
 }
 
 fn queue(dir: &Path) -> (Arc<Disk>, Arc<Queue>) {
-    let disk = Arc::new(Disk(Mutex::new(Some(RESERVE * 3))));
+    let disk = Arc::new(Disk(Mutex::new(Some(RESERVE * 3)), Mutex::default()));
     let host = Arc::clone(&disk) as Arc<dyn Host>;
     let stats = Stats::new(&"s".parse().unwrap(), Arc::clone(&host));
     (disk, Arc::new(Queue::new(dir, host, stats, LIMITS)))
@@ -52,9 +57,9 @@ fn queue(dir: &Path) -> (Arc<Disk>, Arc<Queue>) {
 
 /// Writes a 10 KB record. Returns whether its publisher gets an acknowledgment.
 async fn is_acknowledged(queue: &Arc<Queue>) -> bool {
-    let receipt = queue.push(|out| out.resize(out.len() + 10_000, 0)).unwrap();
+    let receipt = queue.push(|out| out.resize(out.len() + 10_000, 0));
     queue.flush().await;
-    receipt.wait().await.is_ok()
+    receipt::wait_for_all(vec![receipt]).await.is_ok()
 }
 
 /// Writes records one by one. Returns the total waiting and dropped records.
@@ -109,10 +114,12 @@ async fn a_spool_stops_growing_near_history_eviction_or_if_free_space_is_unknown
         });
         write(&queue, 50).await;
         *disk.0.lock() = free;
-        let (waiting, dropped) = write(&queue, 100).await;
-        assert!(
-            (40..=50).contains(&waiting) && waiting + dropped == 150,
-            "{waiting}, {dropped}"
+        assert!(!is_acknowledged(&queue).await);
+        assert_eq!(write(&queue, 20).await, (50, 21));
+        assert_eq!(
+            queue.first().await,
+            Ok(0),
+            "no acknowledged record is dropped"
         );
     }
 }
@@ -129,7 +136,10 @@ async fn a_failing_or_slow_disk_does_not_block_publishers() {
     std::fs::remove_file(&blocked).unwrap();
     assert_eq!(write(&queue, 2).await, (2, 2));
 
-    let push = |bytes: usize| queue.push(|out| out.resize(out.len() + bytes, 0)).is_ok();
+    let push = |bytes: usize| {
+        let receipt = queue.push(|out| out.resize(out.len() + bytes, 0));
+        matches!(receipt.state, RecordState::Buffered(..))
+    };
     assert!(!push(RECORD_BYTES_MAX));
     let taken = (0..20).filter(|_| push(1 << 20)).count();
     assert_eq!((taken, queue.stats.status().dropped), (16, 7));
@@ -189,4 +199,54 @@ async fn a_record_is_rejected_for_a_failed_or_full_disk_but_not_for_a_full_spool
     let (waiting, _) = write(&queue, 110).await;
     assert!(waiting < 110, "the spool is full");
     assert!(is_acknowledged(&queue).await);
+}
+
+#[tokio::test]
+async fn a_retry_writes_only_the_rejected_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, queue) = queue(dir.path());
+    *disk.0.lock() = Some(RESERVE * 2);
+    let receipts = (0..10).map(|number| queue.push(|out| out.resize(out.len() + 10_000, number)));
+    let first = receipt::wait_for_all(receipts.collect());
+    queue.flush().await;
+    let retry = first.await.unwrap_err();
+    assert_eq!(queue.stats.status().waiting, 6);
+
+    *disk.0.lock() = Some(RESERVE * 3);
+    let second = retry.start();
+    queue.flush().await;
+    assert!(second.await.is_ok());
+    let records = queue.with_spools(|_, spools, _| spools.waiting.peek(99, 1 << 20));
+    let expected = (0..10_u8).map(|number| vec![number; 10_000]);
+    assert!(records.await.unwrap().into_iter().eq(expected));
+}
+
+#[tokio::test]
+async fn dead_letters_on_a_tight_disk_stop_new_records_and_evict_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, queue) = queue(dir.path());
+    *disk.0.lock() = Some(RESERVE * 2);
+    let mut acknowledged = 0;
+    while is_acknowledged(&queue).await {
+        acknowledged += 1;
+        let mut batch = queue.read(1, 512).await.unwrap();
+        let letter = StoredDeadLetter {
+            at: Timestamp::default(),
+            reason: "rejected".to_owned(),
+            record: batch.records.remove(0),
+        };
+        queue.commit(batch.end, vec![letter]).await.unwrap();
+        assert_eq!(queue.stats.status().dead_letters, acknowledged);
+    }
+    assert!((7..20).contains(&acknowledged), "{acknowledged}");
+}
+
+#[tokio::test]
+async fn a_spool_drops_only_as_much_as_the_reserve_needs() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, queue) = queue(dir.path());
+    write(&queue, 50).await;
+    *disk.0.lock() = Some(RESERVE + RESERVE / 4 + 490_000);
+    *disk.1.lock() = dir.path().into();
+    assert_eq!(write(&queue, 0).await, (43, 7));
 }

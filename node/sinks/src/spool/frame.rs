@@ -2,7 +2,7 @@
 //! little-endian.
 
 /// Bytes before each record.
-pub(super) const OVERHEAD: usize = 8;
+pub(crate) const OVERHEAD: usize = 8;
 
 /// Appends the frame of the record that `write` appends. Records are far below 4 GiB.
 pub(crate) fn put(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {

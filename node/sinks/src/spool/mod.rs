@@ -155,6 +155,32 @@ impl Spool {
         outcome
     }
 
+    /// Appends frames up to the first that does not fit or cannot be written, and counts the rest.
+    /// Advances `frames` to that rest. An overflow policy applies instead of stopping at the limit.
+    pub(crate) fn append_prefix(
+        &mut self,
+        frames: &mut &[u8],
+        limit: u64,
+        when_full: Option<OverflowPolicy>,
+    ) -> io::Result<()> {
+        let count_all = |frames: &[u8]| frame::split(frames, usize::MAX).1;
+        let policy = when_full.unwrap_or(OverflowPolicy::DropNewest);
+        while !frames.is_empty() {
+            let (some, count, rest) = frame::split(frames, WRITE_BYTES);
+            let before = self.next;
+            if let Err(error) = self.write(some, count, (limit, policy)) {
+                self.losses.unwritten += count_all(frames);
+                return Err(error);
+            }
+            if self.next == before && when_full.is_none() {
+                self.losses.for_room += count_all(rest);
+                break;
+            }
+            *frames = rest;
+        }
+        Ok(())
+    }
+
     fn write(
         &mut self,
         frames: &[u8],
@@ -198,10 +224,17 @@ impl Spool {
             if is_empty || waiting > 0 && when_full == OverflowPolicy::DropNewest {
                 return Ok(false);
             }
-            self.delete_front()?;
-            self.losses.for_room += waiting;
+            self.drop_oldest_segment()?;
         }
         Ok(true)
+    }
+
+    /// Counts its undelivered records as lost. The spool must not be empty.
+    pub(crate) fn drop_oldest_segment(&mut self) -> io::Result<()> {
+        let waiting = self.end_of(0) - self.cursor.number;
+        self.delete_front()?;
+        self.losses.for_room += waiting;
+        Ok(())
     }
 
     /// Reads about `bytes_max` of the oldest records. Returns none only if the spool is empty.
@@ -294,11 +327,6 @@ impl Spool {
     /// Returns the number of the oldest uncommitted record.
     pub(crate) const fn first(&self) -> u64 {
         self.cursor.number
-    }
-
-    /// Returns the number that the next record gets.
-    pub(crate) const fn end(&self) -> u64 {
-        self.next
     }
 
     /// Returns the count and size of the uncommitted records.

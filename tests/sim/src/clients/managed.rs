@@ -220,7 +220,12 @@ pub(super) async fn create_named_shadows(clients: Arc<Clients>, device: &'static
     }
 }
 
-async fn call_shadow(clients: &Clients, device: &str, name: &str, verb: Verb) -> Option<Reply> {
+pub(crate) async fn call_shadow(
+    clients: &Clients,
+    device: &str,
+    name: &str,
+    verb: Verb,
+) -> Option<Reply> {
     let device = DeviceId::parse(device).expect("a valid ID");
     let payload = if verb == Verb::Update {
         r#"{"state":{"desired":{"on":true}}}"#

@@ -15,12 +15,16 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom as _;
-use tokio::{sync::watch, task::JoinSet, time::sleep};
+use tokio::{
+    sync::watch,
+    task::{AbortHandle, JoinSet},
+    time::sleep,
+};
 use umbel_actors::ports::BoxFuture;
 use umbel_chaos::history::History;
 use umbel_core::ids::{ClientId, NodeId};
 
-pub(crate) use self::presence::read_presence;
+pub(crate) use self::{managed::call_shadow, presence::read_presence};
 use crate::{
     machine::Process,
     node::Node,
@@ -98,6 +102,16 @@ pub(crate) async fn start(clients: Arc<Clients>, settings: Settings) -> JoinSet<
     }
     clean_sessions::start(&clients, &mut load);
     load
+}
+
+/// Connects a client that only pings. The returned task ends with its connection.
+pub(crate) async fn connect_idle(clients: Arc<Clients>, node: NodeId) -> AbortHandle {
+    loop {
+        let opened = connection::Connection::open(&clients, "idle", false, None).await;
+        if let Some(mut connection) = opened.filter(|opened| opened.gateway.id == node) {
+            return tokio::spawn(async move { connection.message().await }).abort_handle();
+        }
+    }
 }
 
 async fn pause(millis: Range<u64>) {

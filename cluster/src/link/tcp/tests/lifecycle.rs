@@ -26,8 +26,10 @@ async fn a_refused_port_after_a_reset_is_gone_long_before_silence_would_be() {
     let b = start(&authority, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reach(&*a, B, Reachability::Connected).await;
+    assert!(!a.has_stopped(B));
     crash(&b).await;
     wait_for_reach(&*a, B, Reachability::Gone).await;
+    assert!(a.has_stopped(B));
 }
 
 #[tokio::test]
@@ -283,4 +285,41 @@ async fn an_overloaded_node_extends_the_silence_timeout() {
     let is_up = |peer: &Peer| peer.reach == Reachability::Connected;
     assert!(a.peers().borrow().iter().any(is_up));
     wait_for_peer(&*a, B, |peer| !is_up(peer)).await;
+}
+
+#[tokio::test]
+async fn a_peer_that_announced_its_shutdown_has_stopped_although_its_address_is_gone() {
+    let authority = TestCa::new();
+    let a = start(&authority, A, Boot(1)).await;
+    let b = start(&authority, B, Boot(1)).await;
+    introduce(&a, &b);
+    wait_for_reach(&*a, B, Reachability::Connected).await;
+    b.shutdown().await;
+    wait_for_reach(&*a, B, Reachability::Gone).await;
+    a.shared.remote(B).unwrap().failed(false);
+    assert!(a.has_stopped(B));
+}
+
+#[tokio::test]
+async fn a_stalled_client_runtime_does_not_look_like_a_broken_link() {
+    let authority = TestCa::new();
+    let stalled = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let mut overloaded = config(&authority, A, Boot(1));
+    overloaded.work = Some(stalled.handle().clone());
+    let a = TcpTransport::start(overloaded).await.unwrap();
+    let b = start(&authority, B, Boot(1)).await;
+    set_peer_addresses(&a, &[(B, b.local_addr())]);
+    assert!(!a.has_control_lane(B));
+
+    introduce(&a, &b);
+    let linked = tokio::time::timeout(Duration::from_mins(1), async {
+        while !a.has_control_lane(B) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    linked.await.unwrap();
+    wait_for_reach(&*a, B, Reachability::Unreachable).await;
+    stalled.shutdown_background();
 }

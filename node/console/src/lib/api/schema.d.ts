@@ -990,6 +990,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/cluster/backup-status": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get the state of the scheduled backups. */
+        get: operations["getBackupStatus"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/cluster/configurations": {
         parameters: {
             query?: never;
@@ -1163,6 +1180,28 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/cluster/repair": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Repair the shards that have lost their quorum.
+         * @description Bans the lost nodes, and rebuilds each shard without quorum from its best surviving replica. This can lose acknowledged
+         *     writes. The rebuild runs in the background, and the shard list shows the progress. The response is 409 if a named node is
+         *     running, if another node is down, or if the meta group has no quorum.
+         */
+        post: operations["repairCluster"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/cluster/replace-after": {
         parameters: {
             query?: never;
@@ -1177,6 +1216,26 @@ export interface paths {
          * @description After this delay, the node's replicas move to other nodes.
          */
         post: operations["setReplaceAfter"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/cluster/replicas": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Set the number of replicas per shard.
+         * @description Five replicas on five or more nodes tolerate two failed nodes. The cluster adds or removes replicas in the background.
+         */
+        post: operations["setReplicas"];
         delete?: never;
         options?: never;
         head?: never;
@@ -5102,6 +5161,41 @@ export interface components {
              */
             url: string;
         };
+        /** @description The settings in `[backup]`. */
+        BackupSchedule: {
+            /** @description A directory, or `s3://BUCKET/PREFIX`. */
+            destination: string;
+            /** @description Whether the whole backup is encrypted. */
+            encrypted: boolean;
+            /**
+             * Format: int64
+             * @description Interval between backups.
+             */
+            every_seconds: number;
+            /**
+             * Format: int64
+             * @description Number of complete backups to keep.
+             */
+            keep: number;
+            /**
+             * Format: int64
+             * @description Age at which the last backup is overdue.
+             */
+            max_age_seconds: number;
+        };
+        /** @description The state of the scheduled backups. */
+        BackupStatus: {
+            /** @description Whether the node was restored with `--drill`, and contacts no outside system. */
+            drill: boolean;
+            /** @description The cause, while attempts fail. */
+            error?: string | null;
+            last_success?: null | components["schemas"]["StoredBackup"];
+            /** @description Whether that backup is older than `max_age_seconds`. Without any backup, a failed attempt also counts. */
+            overdue: boolean;
+            schedule?: null | components["schemas"]["BackupSchedule"];
+            /** @description The state in words. */
+            summary: string;
+        };
         /** @description All built-in policies. */
         BuiltInPolicies: {
             /** @description The policies. */
@@ -5608,6 +5702,8 @@ export interface components {
         /** @description A summary of the cluster. */
         Cluster: {
             gossip_key?: null | components["schemas"]["GossipKey"];
+            /** @description Present while `cluster.hold_release` keeps the cluster at the formats of this release. */
+            held_release?: string;
             /** @description The cluster ID. A standalone node has none. */
             id?: string | null;
             /**
@@ -5642,6 +5738,13 @@ export interface components {
             replace_after_seconds?: number | null;
             /**
              * Format: int64
+             * @description The configured number of replicas per shard.
+             */
+            replicas: number;
+            /** @description The running nodes of which you can stop any one without a loss of quorum. */
+            safe_to_stop: number[];
+            /**
+             * Format: int64
              * @description Number of shards.
              */
             shards: number;
@@ -5655,6 +5758,8 @@ export interface components {
              * @description Number of available shards.
              */
             shards_served: number;
+            /** @description Weaknesses of the placement, such as a quorum that depends on one node or one zone. */
+            warnings: string[];
         };
         /** @description The overload of all nodes in the last minute. */
         ClusterOverload: {
@@ -6719,8 +6824,8 @@ export interface components {
             /** @description Nodes that could not read all of their files. Their logs name the files. */
             damaged_nodes: number[];
             /**
-             * @description Present if a forced removal has lost history of this time range: the nodes that recorded it. The response has only
-             *     their data from the archive in S3, if any.
+             * @description Present if a forced removal or a restore has lost history of this time range: the nodes that recorded it. After a
+             *     restore, these are IDs of the former cluster. The response has only their archived or restored data.
              */
             lost_nodes?: number[];
             /** @description Nodes that did not respond. Their data is missing from this response, except what was read from the archive in S3. */
@@ -7186,6 +7291,8 @@ export interface components {
             lag: number;
             /** @description The node's role in the meta group, which manages cluster membership: `leader`, `voter` or `learner`. */
             meta?: string | null;
+            /** @description The name under which an empty node replaces this one. Only nodes with a bootstrap secret have one. */
+            name?: string | null;
             /**
              * Format: int64
              * @description Number of shards that the node owns.
@@ -7195,9 +7302,13 @@ export interface components {
             removal_blocked?: string;
             /** @description Any of `voter`, `shards`, `gateway`. */
             roles: string[];
+            /** @description Whether each shard of the node, and the meta group, has a quorum of healthy replicas on other nodes now. */
+            safe_to_stop: boolean;
             started_at?: null | components["schemas"]["Moment"];
             /** @description The health of the node. */
             state: components["schemas"]["NodeState"];
+            /** @description Present if the node is not safe to stop: the reason. */
+            stop_blocked?: string;
             /** @description The Umbel version. */
             version?: string | null;
             /** @description The reason, if the node is not healthy. */
@@ -7911,6 +8022,44 @@ export interface components {
              */
             force?: boolean;
         };
+        /**
+         * @description The data that a rebuilt shard may lose.
+         * @enum {string}
+         */
+        RepairLoss: "recent-writes" | "unknown" | "all";
+        /** @description The effect of a repair. */
+        RepairReport: {
+            /** @description The banned nodes. Their history, attachments on disk, undelivered sink records and dead letters are lost. */
+            lost_nodes: number[];
+            /** @description The shards that are rebuilt. All other shards keep their data. */
+            shards: components["schemas"]["RepairedShard"][];
+            /** @description The unavailable shards that this request does not change. */
+            skipped: components["schemas"]["SkippedShard"][];
+        };
+        /** @description The nodes to give up. */
+        RepairRequest: {
+            /** @description Let a shard without an intact replica start empty. By default, such a shard stays unavailable. */
+            allow_empty?: boolean;
+            /** @description Only report what the repair would do. */
+            dry_run?: boolean;
+            /** @description The IDs of all nodes that will never run again. */
+            lost_nodes: number[];
+        };
+        /** @description A shard that a repair rebuilds. */
+        RepairedShard: {
+            /**
+             * Format: int32
+             * @description The shard number.
+             */
+            id: number;
+            /** @description The data that may be lost. */
+            loss: components["schemas"]["RepairLoss"];
+            /**
+             * Format: int64
+             * @description The node with the best surviving replica. Null if no replica survives.
+             */
+            source?: number | null;
+        };
         /** @description The delay before an unreachable node is replaced. */
         Replacement: {
             /**
@@ -7918,6 +8067,14 @@ export interface components {
              * @description Seconds until the node's replicas move to other nodes. Null disables automatic replacement.
              */
             seconds: number | null;
+        };
+        /** @description The number of replicas per shard. */
+        ReplicaCount: {
+            /**
+             * Format: int32
+             * @description 3 or 5.
+             */
+            replicas: number;
         };
         /** @description A page of retained messages. */
         RetainedMessages: {
@@ -9114,6 +9271,18 @@ export interface components {
             /** @description The written value. Null for a deletion. For an enrollment, only a fingerprint. */
             value?: unknown;
         };
+        /** @description A shard that a repair leaves out. */
+        SkippedShard: {
+            /**
+             * Format: int32
+             * @description The shard number.
+             */
+            id: number;
+            /** @description Whether an earlier repair is rebuilding the shard. */
+            in_progress: boolean;
+            /** @description The reason, and what to do. */
+            why: string;
+        };
         /** @description A session with a message backlog. */
         SlowConsumer: {
             /** @description The client ID. */
@@ -9175,6 +9344,13 @@ export interface components {
              * @description Number of devices in their grace period.
              */
             stale: number;
+        };
+        /** @description A backup at the destination. */
+        StoredBackup: {
+            /** @description The file name. */
+            name: string;
+            /** @description When the backup started. */
+            started_at: components["schemas"]["Moment"];
         };
         /**
          * @description How to use a `SenML` base name: as a prefix of metric names, not at all, or as the device ID.
@@ -12633,6 +12809,10 @@ export interface operations {
                 history?: boolean;
                 /** @description Also back up the media files on the disks of the nodes. */
                 media?: boolean;
+                /** @description Also back up the files of firmware artifacts. */
+                firmware?: boolean;
+                /** @description Leave out unavailable shards and unreadable files, instead of failing. */
+                partial?: boolean;
             };
             header?: never;
             path?: never;
@@ -12658,6 +12838,10 @@ export interface operations {
                 history?: boolean;
                 /** @description Also back up the media files on the disks of the nodes. */
                 media?: boolean;
+                /** @description Also back up the files of firmware artifacts. */
+                firmware?: boolean;
+                /** @description Leave out unavailable shards and unreadable files, instead of failing. */
+                partial?: boolean;
             };
             header?: never;
             path?: never;
@@ -12676,6 +12860,26 @@ export interface operations {
                 };
                 content: {
                     "application/octet-stream": string;
+                };
+            };
+        };
+    };
+    getBackupStatus: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The schedule and its last result */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupStatus"];
                 };
             };
         };
@@ -12892,6 +13096,30 @@ export interface operations {
             };
         };
     };
+    repairCluster: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["RepairRequest"];
+            };
+        };
+        responses: {
+            /** @description The shards that are rebuilt */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["RepairReport"];
+                };
+            };
+        };
+    };
     setReplaceAfter: {
         parameters: {
             query?: never;
@@ -12906,6 +13134,28 @@ export interface operations {
         };
         responses: {
             /** @description The delay was set */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    setReplicas: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ReplicaCount"];
+            };
+        };
+        responses: {
+            /** @description The number was set */
             204: {
                 headers: {
                     [name: string]: unknown;

@@ -12,6 +12,6 @@
 {:else if lost.length > 0}
   <p class="notice warn">
     Incomplete data: history of {lost.length > 1 ? 'nodes' : 'node'}
-    {lost.join(', ')} was lost in a forced removal.
+    {lost.join(', ')} was lost in a forced removal or a restore.
   </p>
 {/if}

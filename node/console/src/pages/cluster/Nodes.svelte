@@ -11,10 +11,7 @@
   let { nodes, onchange }: { nodes: Node[]; onchange: () => void } = $props();
 
   const ACTIONS = {
-    drain: [
-      'Drain',
-      'Draining moves the node’s shards and clients to other nodes, so that you can stop it. Its devices reconnect.',
-    ],
+    drain: ['Drain', 'Draining moves the node’s shards and clients to other nodes. Its devices reconnect.'],
     undrain: ['Undrain', 'The node will own shards and accept clients again.'],
     remove: [
       'Remove',
@@ -60,6 +57,7 @@
         <tr>
           <th scope="row" class="nowrap">
             Node {node.id}
+            {#if node.name}<bdi class="muted wide-only">{node.name}</bdi>{/if}
             {#if node.meta === 'leader'}<span
                 class="chip wide-only"
                 title="Leader of the Raft group that manages cluster membership"
@@ -71,6 +69,11 @@
           <td>
             <Status tone={NODE_TONES[node.state]} label={node.state} />
             {#each node.why as why, at (at)}<p class="muted">{capitalize(why)}</p>{/each}
+            {#if nodes.length > 1 && !isAway(node)}
+              <p class={node.safe_to_stop ? 'muted' : 'warn toned'}>
+                {node.stop_blocked ? `Do not stop: ${node.stop_blocked}` : 'Safe to stop'}
+              </p>
+            {/if}
           </td>
           <td class="muted nowrap wide-only">{node.address ?? '–'} <bdi>{node.zone}</bdi></td>
           <td class={['wide-only', isMixed ? 'warn toned' : 'muted']}>{node.version ?? '–'}</td>
@@ -125,6 +128,7 @@
     onclose={() => (asked = undefined)}
   >
     <p>{ACTIONS[order][1]}</p>
+    {#if order === 'drain' && node.stop_blocked}<p class="warn toned">Do not stop it: {node.stop_blocked}.</p>{/if}
     {#if order === 'remove' && isAway(node)}
       <label class="row">
         <input type="checkbox" bind:checked={force} /> Force: remove the node now, and lose its history, attachments and undelivered

@@ -1,13 +1,14 @@
 <script lang="ts">
   import { action } from '$lib/action.svelte';
   import { api, ok, type Schemas } from '$lib/api';
-  import { count, partialCount } from '$lib/format';
+  import { capitalize, count, partialCount } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { unresponsiveNodes } from '$lib/nodes';
   import Stats from '$lib/parts/Stats.svelte';
   import Sinks from '$lib/parts/Sinks.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Command, Dialog, Loaded, Page, Problem, Time } from '$lib/ui';
+  import Backups from './Backups.svelte';
   import Nodes from './Nodes.svelte';
   import Resources from './Resources.svelte';
   import Shards from './Shards.svelte';
@@ -45,6 +46,12 @@
   <Problem error={invite.error} />
   <Loaded of={cluster}>
     {#snippet children({ whole, nodes, shards })}
+      {#if whole.held_release}
+        <p class="notice warn">
+          The cluster is held at the formats of release {whole.held_release}, and newer features are off. To finish the
+          upgrade, remove <code>cluster.hold_release</code> from all nodes.
+        </p>
+      {/if}
       <Stats
         stats={[
           {
@@ -62,7 +69,7 @@
           {
             label: 'Fully replicated',
             value: count(whole.shards_ok),
-            note: `of ${whole.shards}`,
+            note: whole.id ? `of ${whole.shards}, up to ${whole.replicas} replicas` : `of ${whole.shards}`,
             tone: whole.shards_ok < whole.shards ? 'warn' : 'ok',
           },
           {
@@ -74,9 +81,14 @@
           },
         ]}
       />
+      {#each whole.warnings as warning (warning)}<p class="warn toned">{capitalize(warning)}.</p>{/each}
+      {#if whole.id && shards.some((shard) => shard.state === 'no-quorum')}
+        <p>Some shards have no quorum. Start the nodes that are down. If they are lost, preview a repair:</p>
+        <Command text="umbel ctl cluster repair --lost NODES --dry-run" />
+      {/if}
       <Nodes {nodes} onchange={cluster.reload} />
       <Shards {shards} />
-      {#if session.scope('cluster') === '*'}<Resources />{/if}
+      {#if session.scope('cluster') === '*'}<Backups /><Resources />{/if}
     {/snippet}
   </Loaded>
   {#if session.may('sinks')}<Sinks />{/if}

@@ -59,7 +59,7 @@
       return {
         ...whole,
         items: nodes.items,
-        warnings: readiness.data?.warnings,
+        warnings: [...whole.warnings, ...(readiness.data?.warnings ?? [])],
         overload: overload.data?.items,
         quarantined: quarantine?.data?.items,
       };

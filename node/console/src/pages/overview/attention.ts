@@ -30,7 +30,7 @@ export interface OverviewData {
   fleet?: Schemas['FleetSummary'];
   cluster?: Schemas['Cluster'];
   nodes?: Schemas['Node'][];
-  /** Readiness warnings of the node that serves the console. */
+  /** Warnings of the cluster, and of the node that serves the console. */
   warnings?: string[];
   overload?: Schemas['NodeOverload'][];
   quarantined?: Schemas['Quarantined'][];

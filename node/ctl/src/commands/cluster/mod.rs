@@ -1,6 +1,8 @@
 //! `umbel ctl node`, `umbel ctl shard` and `umbel ctl cluster`.
 
 mod rebalance;
+mod repair;
+mod safe_stop;
 mod settings;
 mod show;
 pub(super) mod status;
@@ -36,6 +38,11 @@ const LOCAL_DATA: &str =
 pub enum NodeCommand {
     /// List the cluster's nodes with their status and problems.
     List(NodeFilter),
+    /// Check that every shard keeps its quorum if this node stops now. Exits with 3 otherwise.
+    SafeToStop {
+        /// Node ID.
+        node: u64,
+    },
     #[command(flatten)]
     Change(NodeChange),
 }
@@ -56,7 +63,7 @@ pub enum NodeChange {
     Drain {
         /// Node ID.
         node: u64,
-        /// Wait until the node owns no shards and has no clients.
+        /// Wait until the node owns no shards and has no clients. Fails if the node is then not safe to stop.
         #[arg(long)]
         wait: bool,
     },
@@ -121,6 +128,13 @@ pub enum ClusterCommand {
     /// Move client connections until all nodes have an equal share, for example after you add a node. Nodes with too many
     /// connections disconnect clients, and keep their sessions. Press Ctrl-C to stop.
     Rebalance(rebalance::RebalanceArgs),
+    /// Ban lost nodes, and rebuild each shard without quorum from its best surviving replica. This can lose acknowledged writes.
+    Repair(repair::RepairArgs),
+    /// Set the number of replicas per shard. Without a number, show the current setting.
+    Replicas {
+        /// 3 tolerates one failed node. 5 tolerates two, and needs five nodes.
+        count: Option<u8>,
+    },
     #[command(flatten)]
     Setting(SettingCommand),
 }
@@ -157,17 +171,20 @@ pub(super) async fn node(
             let nodes = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
             Ok(stdout_output(style.render(&nodes, show::nodes)))
         },
+        NodeCommand::SafeToStop { node } => safe_stop::check(client, node).await,
         NodeCommand::Change(NodeChange::Drain { node, wait }) => {
             change_node(client, node, "drain", json!({})).await?;
             if wait {
                 wait_for_node(client, node, is_drained).await?;
-                return Ok(stderr_output(format!(
-                    "node {node} owns no shard and has no client: stop it, `umbel ctl node remove {node}`, or `umbel ctl node undrain \
-                     {node}`\n"
-                )));
+                return safe_stop::after_drain(client, node).await;
             }
+            let found = find_node(client, node).await.ok().flatten();
+            let warning = found
+                .as_ref()
+                .and_then(safe_stop::blocker)
+                .map_or_else(String::new, |why| format!("warning: {why}\n"));
             Ok(stderr_output(format!(
-                "the shards and clients of node {node} are moving to other nodes; `umbel ctl node list --watch` shows the progress\n"
+                "the shards and clients of node {node} are moving to other nodes; `umbel ctl node list --watch` shows the progress\n{warning}"
             )))
         },
         NodeCommand::Change(NodeChange::Undrain { node }) => {
@@ -214,6 +231,8 @@ pub(super) async fn run(
             let made = post(client, &path, json!({ "ttl_seconds": ttl })).await?;
             Ok(stdout_output(style.render(&made, show::token)))
         },
+        ClusterCommand::Repair(args) => Box::pin(repair::run(client, args, style)).await,
+        ClusterCommand::Replicas { count } => settings::replicas(client, count, style).await,
         ClusterCommand::Rebalance(args) => Box::pin(rebalance::run(client, args, style)).await,
         ClusterCommand::Setting(SettingCommand::RotateGossipKey { dry_run: true, .. }) => {
             settings::show_gossip_key(client, style).await

@@ -1,4 +1,4 @@
-//! Cluster-wide settings: the gossip encryption key and automatic node replacement.
+//! Cluster-wide settings: the gossip encryption key, the replica count and automatic node replacement.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use umbel_core::time::span_text;
 
 /// A rotation takes 20 seconds, and a little more when the leader changes.
 const ROTATION_TIMEOUT: Duration = Duration::from_mins(2);
-/// Replicas per shard. Replacing a node requires more nodes than this.
+/// Replicas per shard before release 0.4.
 const REPLICAS: u64 = 3;
 
 async fn cluster(client: &Client) -> Result<Value, CommandError> {
@@ -105,12 +105,12 @@ pub(super) async fn replace_after(
         };
         let path = ["api", "v1", "cluster", "replace-after"];
         post(client, &path, json!({ "seconds": seconds })).await?;
-        let nodes = get_field(&cluster(client).await?, "nodes").as_u64();
-        return Ok(stderr_output(explain_replace_after(seconds, nodes)));
+        let cluster = cluster(client).await?;
+        return Ok(stderr_output(explain_replace_after(seconds, &cluster)));
     }
     let cluster = cluster(client).await?;
     let seconds = get_field(&cluster, "replace_after_seconds").as_u64();
-    let note = explain_replace_after(seconds, get_field(&cluster, "nodes").as_u64());
+    let note = explain_replace_after(seconds, &cluster);
     let shown = json!({ "replace_after_seconds": seconds });
     let out = style.render(&shown, |_, _| {
         let text = seconds.map_or_else(|| "never".to_owned(), span);
@@ -119,16 +119,43 @@ pub(super) async fn replace_after(
     Ok(CommandOutput { out, note })
 }
 
+/// Shows the number of replicas per shard, or changes it.
+pub(super) async fn replicas(
+    client: &Client,
+    count: Option<u8>,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
+    if let Some(count) = count {
+        post(
+            client,
+            &["api", "v1", "cluster", "replicas"],
+            json!({ "replicas": count }),
+        )
+        .await?;
+        return Ok(stderr_output(format!(
+            "each shard gets {count} replicas, at most one per node; `umbel ctl shard list --trouble` shows the progress\n"
+        )));
+    }
+    let count = replica_count(&cluster(client).await?);
+    Ok(stdout_output(
+        style.render(&json!({ "replicas": count }), |_, _| format!("{count}\n")),
+    ))
+}
+
+fn replica_count(cluster: &Value) -> u64 {
+    get_field(cluster, "replicas").as_u64().unwrap_or(REPLICAS)
+}
+
 fn span(seconds: u64) -> String {
     span_text(Duration::from_secs(seconds))
 }
 
-fn explain_replace_after(seconds: Option<u64>, nodes: Option<u64>) -> String {
+fn explain_replace_after(seconds: Option<u64>, cluster: &Value) -> String {
     let Some(seconds) = seconds else {
         return "a node that is down keeps its replicas until it is removed\n".to_owned();
     };
-    let spare = match nodes {
-        Some(nodes) if nodes <= REPLICAS => {
+    let spare = match get_field(cluster, "nodes").as_u64() {
+        Some(nodes) if nodes <= replica_count(cluster) => {
             format!(
                 "; with {nodes} nodes there is no spare node, so this takes effect when you add one"
             )

@@ -13,7 +13,7 @@ const REASONS_MAX: usize = 3;
 pub(super) fn nodes(body: &Value, style: Style) -> String {
     let head = [
         "NODE", "STATE", "META", "OWNS", "REPLICAS", "LAG", "CLIENTS", "ZONE", "ROLES", "ADDRESS",
-        "VERSION", "WHY",
+        "VERSION", "NAME", "STOP", "WHY",
     ];
     let rows = items(body, "items").map(|node| {
         let is_me = node["is_me"].as_bool().unwrap_or_default();
@@ -30,6 +30,12 @@ pub(super) fn nodes(body: &Value, style: Style) -> String {
             Cell::new(&list(&node["roles"])),
             cell(node, "address"),
             cell(node, "version"),
+            cell(node, "name"),
+            match node["safe_to_stop"].as_bool() {
+                Some(true) => Cell::new("safe"),
+                Some(false) => Cell::new("unsafe").colored(Color::Warning),
+                None => Cell::new(""),
+            },
             Cell::new(&reasons(&node["why"])),
         ]
     });

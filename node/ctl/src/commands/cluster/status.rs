@@ -34,7 +34,9 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
     let cluster = tokio::join!(
         Box::pin(check(client, "nodes", "nodes", nodes)),
         Box::pin(check(client, "shards", "shards", shards)),
-        Box::pin(check(client, "load", "overload", overload))
+        Box::pin(check(client, "load", "overload", overload)),
+        Box::pin(check(client, "backups", "backup-status", backups)),
+        Box::pin(check(client, "quorum", "", quorum))
     );
     report.insert("cluster_checks".to_owned(), json!(cluster));
     let shown = style.render(&body, table);
@@ -51,7 +53,8 @@ async fn check(
     list: &str,
     assess: fn(&Value) -> (&'static str, String),
 ) -> Value {
-    let path = ["api", "v1", "cluster", list];
+    let mut path = vec!["api", "v1", "cluster"];
+    path.extend((!list.is_empty()).then_some(list));
     let (state, detail) = match timeout(CLUSTER_TIMEOUT, client.get(&path, &[])).await {
         Ok(Ok(body)) => assess(&body),
         Ok(Err(failure)) => ("unknown", failure.to_string()),
@@ -67,6 +70,12 @@ fn nodes(body: &Value) -> (&'static str, String) {
         .collect();
     let all = items(body, "items").count();
     let up = format!("{} of {all} up", all - problems.len());
+    let warnings = items(body, "items")
+        .filter(|node| node["state"] == "up")
+        .flat_map(|node| {
+            items(node, "why").map(move |why| format!("node {}: {}", node["id"], text(why)))
+        });
+    let problems: Vec<_> = problems.into_iter().chain(warnings).collect();
     if problems.is_empty() {
         return ("ok", up);
     }
@@ -85,8 +94,11 @@ fn shards(body: &Value) -> (&'static str, String) {
         .iter()
         .map(|(state, count)| format!("{count} {state}"))
         .collect();
-    let detail = detail.join(", ");
+    let mut detail = detail.join(", ");
     let state = if counts.contains_key("no-quorum") || counts.contains_key("no-owner") {
+        detail.push_str(
+            "; start the nodes that are down, or run `umbel ctl cluster repair` if they are lost",
+        );
         "unavailable"
     } else if counts.contains_key("degraded") {
         "degraded"
@@ -97,6 +109,24 @@ fn shards(body: &Value) -> (&'static str, String) {
         state,
         format!("{detail}; see `umbel ctl shard list --trouble`"),
     )
+}
+
+fn quorum(cluster: &Value) -> (&'static str, String) {
+    if cluster["safe_to_stop"].is_null() || cluster["nodes"] == 0 {
+        return ("unknown", "this node cannot check the quorum".to_owned());
+    }
+    if cluster["id"].is_null() {
+        return ("ok", "this node is standalone".to_owned());
+    }
+    let safe: Vec<_> = items(cluster, "safe_to_stop").map(text).collect();
+    let mut details: Vec<_> = items(cluster, "warnings").map(text).collect();
+    let is_ok = details.is_empty() && cluster["nodes_up"] == safe.len();
+    details.push(if safe.is_empty() {
+        "no node is safe to stop".to_owned()
+    } else {
+        format!("safe to stop, one at a time: node {}", safe.join(", "))
+    });
+    (if is_ok { "ok" } else { "degraded" }, details.join("; "))
 }
 
 fn overload(body: &Value) -> (&'static str, String) {
@@ -125,6 +155,14 @@ fn overload(body: &Value) -> (&'static str, String) {
         );
     }
     (state, details.join("; "))
+}
+
+fn backups(body: &Value) -> (&'static str, String) {
+    let is_healthy = body["overdue"] == false && body["error"].is_null();
+    (
+        if is_healthy { "ok" } else { "degraded" },
+        text(&body["summary"]),
+    )
 }
 
 fn table(body: &Value, style: Style) -> String {

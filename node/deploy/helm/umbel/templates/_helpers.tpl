@@ -16,15 +16,16 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 
 {{/* umbel.toml without `expected_nodes`. Only empty nodes read that key, so scaling must not restart the others. */}}
 {{- define "umbel.config" -}}
+{{- $any := ternary "[::]" "0.0.0.0" (.Values.ipv6 | default false) -}}
 [node]
 # A subdirectory, because the root of the volume belongs to root.
 data_dir = "/var/lib/umbel/data"
 
 [monitoring]
-bind = "0.0.0.0:9464"
+bind = "{{ $any }}:9464"
 
 [api]
-bind = "0.0.0.0:8444"
+bind = "{{ $any }}:8444"
 
 [tls]
 ca = "/etc/umbel/tls/ca.crt"
@@ -34,19 +35,26 @@ key = "/etc/umbel/tls/tls.key"
 [[listener]]
 name = "mqtts"
 kind = "tls"
-bind = "0.0.0.0:8883"
+bind = "{{ $any }}:8883"
 identity = "certificate"
 
 [[listener]]
 name = "apps"
 kind = "tls"
-bind = "0.0.0.0:8884"
+bind = "{{ $any }}:8884"
 identity = "password"
 
 {{ .Values.extraConfig }}
+{{- with .Values.backup }}
+
+[backup]
+{{- range $key, $value := . }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
 
 [cluster]
-bind = "0.0.0.0:7400"
+bind = "{{ $any }}:7400"
 seeds = ["{{ include "umbel.name" . }}-nodes.{{ .Release.Namespace }}.svc:7400"]
 shards = {{ int .Values.shards }}
 bootstrap_secret_file = "/etc/umbel/bootstrap/secret"

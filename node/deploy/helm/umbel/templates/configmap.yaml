@@ -11,3 +11,9 @@ data:
   umbel.toml: |
     {{- include "umbel.config" . | nindent 4 }}
     expected_nodes = {{ int .Values.replicas }}
+  {{- range .Values.maintenance }}
+  {{- if not (has (toString .) (toStrings (until (int $.Values.replicas)))) }}
+  {{- fail (printf "maintenance must list pod numbers below replicas, not %q" (toString .)) }}
+  {{- end }}
+  maintenance-{{ include "umbel.name" $ }}-{{ . }}: ""
+  {{- end }}

@@ -1,4 +1,4 @@
-# A shard has three replicas in a cluster of any size, so only one node may be down.
+# By default, a shard has three replicas in a cluster of any size, so only one node may be down.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -37,15 +37,25 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
-      {{- if .Values.onePodPerMachine }}
+      {{- if .Values.spreadOverZones }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels:
+              {{- include "umbel.selector" . | nindent 14 }}
+      {{- end }}
       affinity:
+        nodeAffinity: {{ toJson .Values.nodeAffinity }}
+        {{- if .Values.onePodPerMachine }}
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels:
                   {{- include "umbel.selector" . | nindent 18 }}
-      {{- end }}
+        {{- end }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
@@ -59,6 +69,24 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            # A key of the ConfigMap, so that a change of `maintenance` needs no rolling update, which unready pods would block.
+            - name: UMBEL_MAINTENANCE_FILE
+              value: /etc/umbel/maintenance-$(POD_NAME)
+            {{- if .Values.spreadOverZones }}
+            - name: UMBEL__CLUSTER__ZONE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
+            {{- end }}
+            {{- with .Values.holdRelease }}
+            # Not in the ConfigMap, which the pods of the previous release also read.
+            - name: UMBEL__CLUSTER__HOLD_RELEASE
+              value: {{ quote . }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -106,8 +134,10 @@ spec:
             sources:
               - configMap:
                   name: {{ include "umbel.name" . }}
-                  items:
-                    - { key: umbel.toml, path: umbel.toml }
+              {{- with .Values.backupSecret }}
+              - secret:
+                  name: {{ . }}
+              {{- end }}
               - secret:
                   name: {{ required "set bootstrapSecret to the name of a Secret" .Values.bootstrapSecret }}
                   items:
@@ -115,9 +145,12 @@ spec:
               - secret:
                   name: {{ required "set tlsSecret to the name of a Secret" .Values.tlsSecret }}
                   items:
-                    - { key: ca.crt, path: tls/ca.crt }
                     - { key: tls.crt, path: tls/tls.crt }
                     - { key: tls.key, path: tls/tls.key }
+              - secret:
+                  name: {{ .Values.deviceCaSecret | default .Values.tlsSecret }}
+                  items:
+                    - { key: ca.crt, path: tls/ca.crt }
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -482,8 +482,9 @@ fn to_audit_change(what: &serde_json::Value) -> audit::Change {
 /// Replaces the default message, which mentions a device.
 fn alert_store_problem(why: Refused) -> Problem {
     if matches!(why, Refused::Unavailable | Refused::NotOwner) {
-        return Problem::from(why)
-            .with_detail("alerts are stored in shard 0, which is unavailable: retry later");
+        return Problem::from(why).with_detail(
+            "alerts are stored in shard 0, which is unavailable: run `umbel ctl status`",
+        );
     }
     why.into()
 }

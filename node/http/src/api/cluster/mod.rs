@@ -3,37 +3,34 @@
 //! Every change is a POST with a JSON body. This prevents CSRF: a cross-origin request needs a CORS
 //! preflight, which the API never approves.
 
+mod backup;
 mod connections;
 mod overload;
+mod repair;
 pub(super) mod usage;
 
 use std::{ops::RangeInclusive, time::Duration};
 
 use axum::{
     Extension, Json,
-    body::Body,
     extract::State,
-    http::{HeaderValue, StatusCode, header},
+    http::StatusCode,
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
 use umbel_core::json::Json as Value;
-use umbel_services::{
-    backup::format::Extras,
-    cluster::{Cluster, LOCAL_DATA, Nodes, OperatorError, Shards, Token},
-    users::Secret,
-};
+use umbel_services::cluster::{Cluster, LOCAL_DATA, Nodes, OperatorError, Shards, Token};
 use utoipa::ToSchema;
 
 use super::{
     Context,
     body::JsonBody,
-    input::{Parameters, PathParams},
+    input::PathParams,
     openapi::problems::{ChangeErrors, CommonErrors},
     routes::{Route, routes},
 };
 use crate::{
-    audit::{Change, StreamOutcome},
+    audit::Change,
     problem::{Kind, Problem},
 };
 
@@ -59,8 +56,11 @@ pub(super) fn routes() -> Vec<Route> {
         create_token,
         rotate_gossip_key,
         set_replace_after,
-        backup,
-        backup_with_keys
+        repair::repair,
+        repair::set_replicas,
+        backup::status,
+        backup::backup,
+        backup::backup_with_keys
     ]
 }
 
@@ -385,91 +385,6 @@ pub(super) async fn set_replace_after(
     );
     let seconds = seconds.map_or(Value::Null, Value::from);
     Ok(changed(Change::field("seconds", seconds)))
-}
-
-/// The data to back up besides the replicated data.
-#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
-#[into_params(parameter_in = Query)]
-struct BackupParams {
-    /// Also back up the telemetry history and the timelines.
-    #[param(required = false, default = false)]
-    history: bool,
-    /// Also back up the media files on the disks of the nodes.
-    #[param(required = false, default = false)]
-    media: bool,
-}
-
-/// Download a backup of the cluster.
-///
-/// `umbel restore` reads this format. If the backup cannot be completed, the server aborts the connection.
-#[umbel_macros::route(
-    get,
-    path = "/api/v1/cluster/backup",
-    // Audited although it is a read: a backup contains all data.
-    permission = Secrets,
-    audit = ("cluster", "backup"),
-    operation_id = "backup",
-    tag = "cluster",
-    params(BackupParams),
-    responses(
-        (status = 200, description = "The backup", body = String, content_type = "application/octet-stream"),
-        CommonErrors
-    )
-)]
-pub(super) async fn backup(
-    State(context): State<Context>,
-    parameters: Parameters,
-) -> Result<Response, Problem> {
-    backup_response(&context, &parameters, None).await
-}
-
-/// The passphrase that protects the secrets in a backup.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Passphrase {
-    /// The passphrase. You need it to restore the backup.
-    #[schema(min_length = 12)]
-    passphrase: String,
-}
-
-/// Download a backup that can restore CA keys.
-///
-/// The backup also contains the key that decrypts the CA keys, protected by a passphrase.
-#[umbel_macros::route(
-    post,
-    path = "/api/v1/cluster/backup",
-    permission = Secrets,
-    audit = ("cluster", "backup"),
-    operation_id = "backupWithKeys",
-    tag = "cluster",
-    params(BackupParams),
-    request_body = Passphrase,
-    responses(
-        (status = 200, description = "The backup", body = String, content_type = "application/octet-stream"),
-        ChangeErrors
-    )
-)]
-pub(super) async fn backup_with_keys(
-    State(context): State<Context>,
-    parameters: Parameters,
-    JsonBody(Passphrase { passphrase }): JsonBody<Passphrase>,
-) -> Result<Response, Problem> {
-    backup_response(&context, &parameters, Some(Secret::new(passphrase))).await
-}
-
-async fn backup_response(
-    context: &Context,
-    parameters: &Parameters,
-    passphrase: Option<Secret>,
-) -> Result<Response, Problem> {
-    parameters.reject_repeats()?;
-    let BackupParams { history, media } = parameters.parse()?;
-    let extras = Extras { history, media };
-    let parts = context.services.cluster.backup(passphrase, extras).await?;
-    let kind = HeaderValue::from_static("application/octet-stream");
-    let (streamed, parts) = StreamOutcome::watch(parts);
-    let body = Body::from_stream(parts);
-    Ok((Extension(streamed), [(header::CONTENT_TYPE, kind)], body).into_response())
 }
 
 impl From<OperatorError> for Problem {

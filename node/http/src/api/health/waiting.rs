@@ -21,6 +21,8 @@ pub enum WaitingFor {
     DiskSpace,
     /// The node has yet to join or found a cluster.
     Cluster,
+    /// An operator works on the data directory.
+    Maintenance,
 }
 
 /// Serves probes and metrics. All other requests fail with the text from `waits_for`.
@@ -33,6 +35,7 @@ pub fn waiting_router(
     let (name, kind) = match cause {
         WaitingFor::DiskSpace => ("storage", Kind::StorageFull),
         WaitingFor::Cluster => ("quorum", Kind::NoQuorum),
+        WaitingFor::Maintenance => ("maintenance", Kind::NoQuorum),
     };
     let waits_for = Arc::new(waits_for);
     let readiness = Arc::clone(&waits_for);

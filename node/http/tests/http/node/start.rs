@@ -90,6 +90,7 @@ async fn start(policy: Policy) -> TestNode {
     let adopted = watch::Sender::new(0);
     let sinks = SinkRunner::start(&sinks, (&catalog, &nodes), &broker, &clock, adopted).await;
     let local = LocalNode {
+        backups: umbel_services::backup::ScheduleState::default(),
         rules: RuleEngine::new(&broker, &sinks.sinks),
         artifacts: ArtifactStore::new(folder.path(), &catalog, &broker, &clock),
         history: LocalHistory::start(None, folder.path(), fleet.local(), &clock)

@@ -12,8 +12,8 @@ use crate::{
         mailbox::{Inbound, Mailbox},
         reject::Rejection,
         retry::RetryPolicy,
-        routing::Attempt,
-        ticket::{Completer, Outcome, Pending, start},
+        settled::Settled,
+        ticket::{Completer, Outcome, Pending, start, start_settled},
     },
     packet::Publish,
     reason::ReasonCode,
@@ -23,6 +23,7 @@ use umbel_core::{
     ids::{ClientId, DeviceId, SessionEpoch},
     message::{Message, Qos},
     shadow::{Origin, Request},
+    streams::Author,
     topic::aws::{self, AwsTopic},
 };
 
@@ -81,7 +82,7 @@ impl Connections {
     pub(crate) fn accept(
         self: &Arc<Self>,
         message: Message,
-        attempt: Attempt<'_>,
+        author: Author<'_>,
         is_patient: bool,
         admission: PublishAdmission,
     ) -> Pending {
@@ -89,37 +90,60 @@ impl Connections {
             return asked;
         }
         let request = shadow_request(&message);
-        let patience = if is_patient {
-            RetryPolicy::NeverLegacyClient
-        } else {
-            RetryPolicy::Never
+        let patience = match (is_patient, author) {
+            (true, Author::Trusted) => RetryPolicy::Bridge,
+            (true, _) => RetryPolicy::NeverLegacyClient,
+            (false, _) => RetryPolicy::Never,
         };
         let Some((device, request)) = request else {
             self.common.extensions.stream_file(&message);
             let executed = self.handle_execution_message(&message);
-            let routed = self.routing.route_from(message, attempt, patience);
+            let routed = self.routing.route_from(message, author, patience);
             let stored = match executed {
                 Some(executed) => routed.and(executed),
                 None => routed,
             };
-            return release_after(stored, admission);
+            return stored.holding(admission);
         };
-        let asked = ShadowRequestSource {
-            client: message.publisher.clone(),
-            topic: message.topic.clone(),
-        };
-        let routed = self.routing.route_from(message, attempt, patience);
+        let asked = ShadowRequestSource::of(&message);
+        // Only the router retries a rule's request. A later retry could overwrite a newer state.
+        let is_rule = matches!(author, Author::Rule(..));
+        let is_patient = is_patient || is_rule;
+        let routed = self.routing.route_from(message, author, patience);
         if admission.is_rejected {
             self.reject_shadow_request(&device, &request, &asked);
-            return release_after(routed, admission).and(Pending::Ready(Outcome::Done));
+            return routed.holding(admission).and(Pending::Ready(Outcome::Done));
         }
         let executed = self.send_shadow_request(device, request, is_patient, asked);
-        start(Box::pin(async move {
+        let this = Arc::clone(self);
+        start_settled(Box::pin(async move {
             let outcome = executed.await;
             // Release the permit first, so that a stalled subscriber does not shrink the window.
             drop(admission);
-            routed.outcome().await.and(outcome)
+            let requested = if is_rule {
+                Settled::new(outcome)
+            } else {
+                this.settle_shadow_request(outcome)
+            };
+            routed.settled().await.and(requested)
         }))
+    }
+
+    /// A request with an unknown outcome has no retry, because it must not be applied twice.
+    fn settle_shadow_request(self: Arc<Self>, outcome: Outcome) -> Settled {
+        if outcome != Outcome::QuotaExceeded {
+            return Settled::new(outcome);
+        }
+        Settled::or_retry(outcome, move |context| {
+            let Some((device, request)) = shadow_request(context.message) else {
+                return Pending::Ready(outcome);
+            };
+            let source = ShadowRequestSource::of(context.message);
+            let executed = self.send_shadow_request(device, request, false, source);
+            start_settled(Box::pin(async move {
+                self.settle_shadow_request(executed.await)
+            }))
+        })
     }
 
     /// Leaves `last_error` unchanged, because that write would add to the overload.
@@ -191,21 +215,22 @@ impl Connections {
         let connections = Arc::clone(self);
         let mailbox = Arc::clone(mailbox);
         drop(start(Box::pin(async move {
-            let mut outcome = effect.outcome().await;
-            if outcome.is_done() && mailbox.is_proxy() {
+            let mut settled = effect.settled().await;
+            if settled.outcome.is_done() && mailbox.is_proxy() {
                 let remembered = connections.persist_inbound_id(&mailbox, epoch, id).await;
                 if !remembered.is_done() {
-                    outcome = remembered;
+                    // Every retry records the identifier, so the effect has nothing left to do.
+                    settled = Settled::or_retry(remembered, |_| Pending::Ready(Outcome::Done));
                 }
             }
             // Complete first: a connection that took the session over holds a ticket, which this
             // entry represents.
-            settler.complete(outcome);
+            settler.settle(settled);
             let mut state = mailbox.lock();
             drop(state.inbound(id));
             state.shrink_if_idle();
             drop(state);
-            outcome
+            Outcome::Done
         })));
     }
 
@@ -224,17 +249,6 @@ impl Connections {
     }
 }
 
-/// Keeps the admission's permit, if it has one, until the work is done.
-fn release_after(work: Pending, admission: PublishAdmission) -> Pending {
-    let Some(permit) = admission.permit else {
-        return work;
-    };
-    work.then(move |outcome| {
-        drop(permit);
-        outcome
-    })
-}
-
 /// The sender and topic of a shadow request.
 struct ShadowRequestSource {
     client: Option<ClientId>,
@@ -242,6 +256,13 @@ struct ShadowRequestSource {
 }
 
 impl ShadowRequestSource {
+    fn of(message: &Message) -> Self {
+        Self {
+            client: message.publisher.clone(),
+            topic: message.topic.clone(),
+        }
+    }
+
     fn rejected(&self, common: &Common, detail: &str) {
         if let Some(client) = &self.client {
             let rejection = Rejection {

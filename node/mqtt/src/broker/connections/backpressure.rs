@@ -140,7 +140,7 @@ impl Backpressure {
         is_on
     }
 
-    fn has_ownerless_shard(&self) -> bool {
+    pub(crate) fn has_ownerless_shard(&self) -> bool {
         let nodes = &self.common.nodes;
         let peers = nodes.peers();
         let is_down = |node| {

@@ -81,6 +81,16 @@ impl Connections {
         Some(sent)
     }
 
+    /// See [`Broker::disconnect_shard`](crate::broker::Broker::disconnect_shard).
+    pub(crate) async fn disconnect_shard(&self, shard: ShardId) -> usize {
+        let mut count = 0;
+        for mailbox in self.connected.of_shard(shard) {
+            consume_budget().await;
+            count += usize::from(mailbox.evict(mailbox.epoch(), Eviction::Moved));
+        }
+        count
+    }
+
     /// Returns the server for a drained client. The choice is stable per client and evenly
     /// distributed.
     pub(crate) fn server_reference(&self, client: &ClientId) -> Option<String> {

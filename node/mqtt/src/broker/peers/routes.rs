@@ -77,6 +77,13 @@ pub struct MessageId {
     pub count: u64,
 }
 
+impl MessageId {
+    /// Since 0.4.0, an odd counter means that the sender retries a rejected message with this ID.
+    pub(crate) const fn is_retried_by_session(self) -> bool {
+        self.count % 2 == 1
+    }
+}
+
 /// A message for sessions of the receiving node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deliver {
@@ -240,6 +247,8 @@ pub enum RouteResponse {
     RetainedPages(Vec<RetainedPage>),
     /// The message is a running broadcast, or waits for one. Since release 0.4.
     InProgress,
+    /// A retained message is within its quotas, but its shard is busy or full. Since release 0.4.
+    RetainRejected,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -298,6 +298,6 @@ fn is_broadcast(message: &Message, receivers: &[Receiver]) -> bool {
             )
 }
 
-fn needs_row(message: &Message, receiver: &Receiver) -> bool {
+pub(super) fn needs_row(message: &Message, receiver: &Receiver) -> bool {
     message.qos.min(receiver.qos) > Qos::AtMostOnce && receiver.mailbox.is_durable()
 }

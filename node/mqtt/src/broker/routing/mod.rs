@@ -7,6 +7,7 @@
 
 mod broadcast;
 mod join;
+mod order;
 mod publish;
 mod retained;
 mod retained_clear;
@@ -25,7 +26,6 @@ use umbel_actors::ports::BoxFuture;
 use umbel_core::ids::NodeId;
 
 pub use self::retained_view::{RetainedPage, RetainedUnavailable};
-pub(crate) use self::tap::{Attempt, Tapped};
 use super::{
     batch::Queues,
     common::Common,
@@ -42,6 +42,7 @@ pub(crate) struct Routing {
     pub(super) retained: retained::RetainedStore,
     routes: routes::Routes,
     pub(super) broadcasts: broadcast::Broadcasts,
+    rejected: order::RejectedMessages,
     pub(super) lent: share::SharedBackups,
     /// A client subscribed to this node's status topics.
     status_asked: AtomicBool,
@@ -79,6 +80,7 @@ impl Routing {
             queues,
             router: router::Router::default(),
             broadcasts: broadcast::Broadcasts::default(),
+            rejected: order::RejectedMessages::default(),
             lent: share::SharedBackups::default(),
             status_asked: AtomicBool::new(false),
             this: Weak::clone(this),

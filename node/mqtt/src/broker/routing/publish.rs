@@ -11,14 +11,17 @@ use umbel_storage::ProposeError;
 
 use super::{
     Routing,
+    broadcast::{Enqueued, needs_row},
     retained_quota::{RetainQuotaError, holder},
     router::{Receiver, Scope},
+    routes::Envelope,
 };
 use crate::broker::{
     batch::Batch,
     delivery::Delivery,
     retry::RetryPolicy,
-    ticket::{Outcome, Pending, start},
+    settled::Settled,
+    ticket::{Outcome, Pending, start, start_settled},
 };
 
 impl Routing {
@@ -45,12 +48,29 @@ impl Routing {
                     self.common.report_not_retained(&message);
                     Pending::Ready(Outcome::QuotaExceeded)
                 },
-                Err(_full) => return Pending::Ready(Outcome::QuotaExceeded),
+                Err(_full) => return self.or_route_again(Outcome::QuotaExceeded, patience).into(),
             }
         } else {
             Pending::Ready(Outcome::NoMatch)
         };
         self.fan_out(message, patience, retained)
+    }
+
+    /// Settles a retained write. A retry routes the message with `policy`.
+    pub(super) fn or_route_again(
+        self: &Arc<Self>,
+        outcome: Outcome,
+        policy: RetryPolicy,
+    ) -> Settled {
+        let routing = Arc::clone(self);
+        let settled = Settled::or_retry(outcome, move |context| {
+            let message = Message {
+                cause: None,
+                ..context.message.clone()
+            };
+            routing.route_to_subscribers(message, policy)
+        });
+        settled.writing_state()
     }
 
     /// Retries storing a retained message at the new owner if the shard moved. Applies only to
@@ -68,7 +88,10 @@ impl Routing {
         let (routing, message) = (Arc::clone(self), message.clone());
         start(Box::pin(async move {
             match kept.outcome().await {
-                Outcome::Unavailable => routing.retain_at_owner(message, patience).await,
+                Outcome::Unavailable => routing
+                    .retain_at_owner(message, patience)
+                    .await
+                    .unwrap_or(Outcome::QuotaExceeded),
                 outcome @ (Outcome::Done
                 | Outcome::NoMatch
                 | Outcome::QuotaExceeded
@@ -84,6 +107,9 @@ impl Routing {
         patience: RetryPolicy,
         retained: Pending,
     ) -> Pending {
+        if patience == RetryPolicy::RetainOnly {
+            return retained;
+        }
         if !self.common.is_standalone() {
             return self.route_in_cluster(message, patience, retained);
         }
@@ -106,10 +132,46 @@ impl Routing {
         } else {
             Outcome::Done
         };
-        let committed =
-            Pending::Ready(matched).and(self.enqueue_all(&message, receivers, patience).all());
+        let committed = Pending::Ready(matched)
+            .and(self.enqueue_standalone(self.new_envelope(&message, patience), receivers));
         let shared = self.share(&message, shared, patience, matched);
         committed.and(shared).and(retained)
+    }
+
+    /// A retry covers only the stored sessions of the shards that failed.
+    fn enqueue_standalone(
+        self: &Arc<Self>,
+        envelope: Envelope,
+        receivers: Vec<Receiver>,
+    ) -> Pending {
+        let enqueued = self.enqueue_in_order(self.common.nodes.me(), &envelope, receivers);
+        let is_done = |(_, commit): &(_, Pending)| commit.known().is_some_and(Outcome::is_done);
+        if envelope.patience.retries() || enqueued.rows.iter().all(is_done) {
+            return enqueued.all();
+        }
+
+        let Enqueued { rows, queued } = enqueued;
+        let routing = Arc::clone(self);
+        queued.and(start_settled(Box::pin(async move {
+            let mut outcome = Outcome::Done;
+            let mut failed = Vec::new();
+            for (shard, commit) in rows {
+                let committed = commit.outcome().await;
+                failed.extend((!committed.is_done()).then_some(shard));
+                outcome = outcome.and(committed);
+            }
+            Settled::or_retry(outcome, move |_| {
+                let message = &envelope.message;
+                let publisher = message.publisher.as_ref();
+                let mut receivers =
+                    routing
+                        .router
+                        .receivers(&message.topic, publisher, &Scope::ALL, |_| {});
+                receivers
+                    .retain(|one| needs_row(message, one) && failed.contains(&one.mailbox.shard()));
+                routing.enqueue_standalone(envelope, receivers)
+            })
+        })))
     }
 
     /// Starts a fan-out to local sessions.
@@ -154,6 +216,12 @@ impl Routing {
         message: &Message,
         patience: RetryPolicy,
     ) -> Result<Pending, RetainQuotaError> {
+        if patience == RetryPolicy::RetainOnly
+            && let Some(stored) = self.retained.get(&message.topic, self.common.moment())
+            && stored.received_at > message.received_at
+        {
+            return Ok(Pending::Ready(Outcome::Done));
+        }
         let mut change = self.retained.change(message).inspect_err(|full| {
             if let (RetainQuotaError::Client(quota, limit), Some(client)) = (*full, holder(message))
             {
@@ -163,31 +231,31 @@ impl Routing {
         })?;
         let again = patience.retries().then(|| message.clone());
         let routing = Arc::clone(self);
-        Ok(start(Box::pin(async move {
+        Ok(start_settled(Box::pin(async move {
             let mut tries = RetryPolicy::attempts();
             loop {
                 let (receipt, topic, version) = change.into_parts();
                 let outcome = receipt.await;
                 if outcome.is_ok() {
                     routing.retained.mark_committed(&topic, version);
-                    return Outcome::Done;
+                    return Settled::DONE;
                 }
                 routing.retained.undo(&topic, version);
                 let again = again
                     .as_ref()
                     .filter(|_| outcome == Err(ProposeError::Busy) && tries.next().is_some());
                 let Some(message) = again else {
-                    return Outcome::from(outcome);
+                    return routing.or_route_again(outcome.into(), RetryPolicy::RetainOnly);
                 };
                 RetryPolicy::pause().await;
                 // A retried will must not replace a message that its device published after
                 // reconnecting.
                 if routing.retained.is_replaced(&topic, version) {
-                    return Outcome::Done;
+                    return Settled::DONE;
                 }
                 change = match routing.retained.change(message) {
                     Ok(change) => change,
-                    Err(_full) => return Outcome::QuotaExceeded,
+                    Err(_full) => return Settled::new(Outcome::QuotaExceeded),
                 };
             }
         })))

@@ -3,30 +3,23 @@
 
 use std::sync::Arc;
 
-use umbel_actors::{Committed, Refused, Writes};
+use umbel_actors::{Refused, Writes};
 use umbel_core::{
     message::{Message, Qos},
-    streams::{Author, parse_basic_ingest},
+    streams::{Author, join_spools, parse_basic_ingest},
+    topic::allows_retained,
 };
 
 use super::Routing;
 use crate::broker::{
     extensions::RuleEffects,
     retry::RetryPolicy,
-    ticket::{Outcome, Pending, Ticket, start},
+    settled::{RetryContext, Settled},
+    ticket::{Outcome, Pending, Ticket, start_settled},
 };
 
-/// Distinguishes a message that is routed once from one that its session may retry.
-pub(crate) enum Attempt<'a> {
-    Only(Author<'a>),
-    /// Has `None` at the first attempt, which fills it in.
-    Retryable(Author<'a>, &'a mut Option<Tapped>),
-}
-
-/// What streams and sinks did with a message. A retry passes the message to them again only if
-/// they could not store it.
-#[derive(Clone, Debug)]
-pub(crate) struct Tapped {
+/// What streams, sinks and rules did with a message.
+struct Tapped {
     stored: Pending,
     is_taken: bool,
     is_consumed: bool,
@@ -36,7 +29,7 @@ impl Routing {
     /// Routes a message of the cluster, or a will.
     pub(crate) fn route(self: &Arc<Self>, mut message: Message, patience: RetryPolicy) -> Pending {
         self.common.extensions.fill_notification(&mut message);
-        self.route_from(message, Attempt::Only(Author::Unverified), patience)
+        self.route_from(message, Author::Unverified, patience)
     }
 
     fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
@@ -54,18 +47,34 @@ impl Routing {
         if pending.is_empty() {
             return;
         }
-        let done = start(Box::pin(async {
-            let mut outcome = Outcome::Done;
+        let done = start_settled(Box::pin(async {
+            let mut settled = Settled::DONE;
             for actions in pending {
-                if !actions.await {
-                    outcome = Outcome::Unavailable;
-                }
+                settled = settled.and(actions.await);
             }
-            outcome
+            // A quota of a rule's target is not the publisher's quota.
+            if !settled.outcome.is_done() {
+                settled.outcome = Outcome::Unavailable;
+            }
+            settled
         }));
         if message.qos > Qos::AtMostOnce && !matches!(author, Author::Unverified) {
             tapped.stored = std::mem::replace(&mut tapped.stored, NOTHING).and(done);
         }
+    }
+
+    /// Stores the state of a message again, after the retry of an earlier one has overwritten it.
+    pub(crate) fn rewrite_state(self: &Arc<Self>, context: RetryContext<'_>) -> Pending {
+        let message = context.message;
+        let profile = if message.qos == Qos::AtLeastOnce {
+            retry_profile(context)
+        } else {
+            NOTHING
+        };
+        if !message.retain || !allows_retained(&message.topic) {
+            return profile;
+        }
+        profile.and(self.route_to_subscribers(message.clone(), RetryPolicy::RetainOnly))
     }
 
     /// Completes when the message is in history and spools, a profile's result is committed, and
@@ -73,46 +82,33 @@ impl Routing {
     pub(crate) fn route_from(
         self: &Arc<Self>,
         mut message: Message,
-        attempt: Attempt<'_>,
+        author: Author<'_>,
         patience: RetryPolicy,
     ) -> Pending {
         let Some(fleet) = self.common.fleet() else {
             return self.route_to_subscribers(message, patience);
         };
-        let (author, memo) = match attempt {
-            Attempt::Only(author) => (author, None),
-            Attempt::Retryable(author, memo) => (author, Some(memo)),
-        };
         let is_awaited = message.qos > Qos::AtMostOnce;
-        let earlier = memo.as_deref().and_then(Option::as_ref);
-        let earlier = earlier.filter(|one| one.stored.known().is_none_or(Outcome::is_done));
-        let (tapped, committed) = if let Some(earlier) = earlier {
-            (earlier.clone(), fleet.interpret_again(&message, author))
-        } else {
-            let outcome = fleet.tap(&message, author);
-            let writes = Some(outcome.writes).filter(|_| is_awaited);
-            let mut tapped = Tapped {
-                stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
-                is_taken: outcome.is_taken,
-                is_consumed: outcome.is_consumed,
-            };
-            self.apply_rules(&message, author, &mut tapped);
-            if parse_basic_ingest(&message.topic).is_some()
-                && !std::mem::replace(&mut tapped.is_taken, true)
-            {
-                // As on AWS, clients cannot discover which rules exist.
-                metrics::counter!(umbel_actors::metrics::STREAM_UNKNOWN_RULE).increment(1);
-            }
-            (tapped, outcome.committed)
+        let outcome = fleet.tap(&message, author);
+        let writes = Some(outcome.writes).filter(|_| is_awaited);
+        let mut tapped = Tapped {
+            stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
+            is_taken: outcome.is_taken,
+            is_consumed: outcome.is_consumed,
         };
+        self.apply_rules(&message, author, &mut tapped);
+        if parse_basic_ingest(&message.topic).is_some()
+            && !std::mem::replace(&mut tapped.is_taken, true)
+        {
+            // As on AWS, clients cannot discover which rules exist.
+            metrics::counter!(umbel_actors::metrics::STREAM_UNKNOWN_RULE).increment(1);
+        }
+
         // Queues do not account for the memory of a cause.
         message.cause = None;
-        if let Some(memo) = memo {
-            *memo = Some(tapped.clone());
-        }
-        let taken = match (tapped.stored, committed.filter(|_| is_awaited)) {
-            (stored, Some(committed)) => start(Box::pin(async move {
-                outcome_of(committed).await.and(stored.outcome().await)
+        let taken = match (tapped.stored, outcome.committed.filter(|_| is_awaited)) {
+            (stored, Some(committed)) => start_settled(Box::pin(async move {
+                settle_profile(committed.await).and(stored.settled().await)
             })),
             (Pending::Ready(Outcome::NoMatch), None) if tapped.is_taken => {
                 Pending::Ready(Outcome::Done)
@@ -138,29 +134,38 @@ impl Routing {
 const NOTHING: Pending = Pending::Ready(Outcome::NoMatch);
 
 fn wait_until_stored(writes: Writes, author: Author<'_>) -> Pending {
+    let history = writes
+        .history
+        .map(Ticket::History)
+        .map_or(NOTHING, Pending::Waiting);
     if writes.spooled.is_empty() {
         // The usual case for telemetry needs no task.
-        let history = writes.history.map(Ticket::History);
-        return history.map_or(NOTHING, Pending::Waiting);
+        return history;
     }
     // Nobody sends a will or a message of the cluster again, so a failed write is only counted.
     let can_be_resent = !matches!(author, Author::Unverified);
-    start(Box::pin(async move {
-        let stored = writes.wait().await;
-        if can_be_resent {
-            stored.into()
-        } else {
-            Outcome::Done
-        }
+    let spooled = join_spools(writes.spooled);
+    start_settled(Box::pin(async move {
+        let stored = Settled::from_spools(spooled.await).and(history.settled().await);
+        if can_be_resent { stored } else { Settled::DONE }
     }))
 }
 
-async fn outcome_of(committed: Committed) -> Outcome {
-    match committed.await {
+fn settle_profile(committed: Result<(), Refused>) -> Settled {
+    let outcome = match committed {
         Ok(()) => Outcome::Done,
         Err(Refused::Overloaded | Refused::TooManyInFlight | Refused::StorageFull) => {
             Outcome::QuotaExceeded
         },
         Err(_) => Outcome::Unavailable,
-    }
+    };
+    Settled::or_retry(outcome, retry_profile).writing_state()
+}
+
+fn retry_profile(context: RetryContext<'_>) -> Pending {
+    let fleet = context.common.fleet();
+    let committed = fleet.and_then(|fleet| fleet.interpret_again(context.message, context.author));
+    committed.map_or(NOTHING, |committed| {
+        start_settled(Box::pin(async { settle_profile(committed.await) }))
+    })
 }

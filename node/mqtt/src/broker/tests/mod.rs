@@ -38,6 +38,7 @@ mod rejections;
 mod resend;
 mod retained;
 mod retained_once;
+mod retries;
 mod sessions;
 mod shared;
 mod shared_policies;

@@ -390,6 +390,7 @@ fn routing_and_digest_messages_of_release_0_4_keep_their_bytes() {
             "0600",
         ),
         (hex_of(&routes::RouteResponse::InProgress), "07"),
+        (hex_of(&routes::RouteResponse::RetainRejected), "08"),
         (
             hex_of(&home::SessionRequest::Digests(vec![ShardId(3)])),
             "080103",

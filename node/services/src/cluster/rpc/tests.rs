@@ -578,7 +578,7 @@ fn backup_and_archive_messages_keep_their_encoding() {
 
     use super::WireRequest as _;
     use crate::{
-        backup::rpc::{BackupResponse, ListHistory, ListMedia, OpenHistory},
+        backup::rpc::{BackupResponse, GetSchedule, ListHistory, ListMedia, OpenHistory},
         history::inherited::InheritedResponse,
     };
 
@@ -587,6 +587,7 @@ fn backup_and_archive_messages_keep_their_encoding() {
     assert_encoding(&OpenHistory { origin, path }.into_request(), "1501020161");
     let (after, limit) = (None, 3);
     assert_encoding(&ListMedia { after, limit }.into_request(), "15020003");
+    assert_encoding(&GetSchedule.into_request(), "1503");
     for (response, bytes) in [
         (BackupResponse::Paths(Vec::new()), "120000"),
         (BackupResponse::Ticket(Snapshot::Open(3)), "12010003"),

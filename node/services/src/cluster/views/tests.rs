@@ -105,6 +105,7 @@ impl Fixture {
             me: NodeId(1),
             map: Arc::new(self.map.clone()),
             peers: self.peers.clone(),
+            cut_links: Vec::new(),
             reports: self.reports.clone(),
         }
     }
@@ -293,4 +294,87 @@ fn shard_rejects_writes_when_a_quorum_of_disks_is_full() {
         assert_eq!(shard.state, ShardState::Degraded);
         assert!(shard.why[0].contains(said), "{:?}", shard.why);
     }
+}
+
+#[test]
+fn a_node_is_safe_to_stop_only_if_the_others_form_a_healthy_quorum() {
+    assert_eq!(Fixture::healthy().world().cluster().safe_to_stop, [1, 2, 3]);
+
+    let one_down = Fixture::healthy().without(3, Reachability::Gone).world();
+    assert!(one_down.cluster().safe_to_stop.is_empty());
+    let reason = one_down.nodes()[1].stop_blocked.clone().unwrap();
+    assert!(
+        reason.starts_with("2 shards and the meta group") && reason.contains("until node 3"),
+        "{reason}"
+    );
+
+    let mut on_probation = Fixture::healthy();
+    on_probation.copy(3, 0).role = "learner".to_owned();
+    assert_eq!(on_probation.world().cluster().safe_to_stop, [3]);
+
+    let mut cut = Fixture::healthy().world();
+    cut.cut_links.push((NodeId(2), NodeId(3)));
+    assert_eq!(cut.cluster().safe_to_stop, [2, 3]);
+}
+
+#[test]
+fn a_quorum_that_depends_on_one_node_or_zone_causes_a_warning() {
+    let mut scene = Fixture::healthy();
+    assert!(scene.world().cluster().warnings.is_empty());
+
+    for (node, zone) in scene.map.nodes.values_mut().zip(["a", "a", "b"]) {
+        node.profile.zone = zone.to_owned();
+    }
+    scene.copy(1, 0).members = Some((vec![NodeId(1), NodeId(3)], Vec::new()));
+    let warnings = scene.world().cluster().warnings;
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(warnings[0].contains("one node ends the quorum of 1 shard:"));
+    assert!(warnings[1].contains("zone `a` ends the quorum of 1 shard and the meta group"));
+}
+
+#[test]
+fn a_new_node_waits_for_replicas_that_are_not_assigned_yet() {
+    let mut scene = Fixture::healthy();
+    let others = vec![NodeId(1), NodeId(2)];
+    scene.copy(1, 0).members = Some((others.clone(), Vec::new()));
+    scene.map.shards.get_mut(&ShardId(0)).unwrap().replicas = others;
+
+    let mut observation = scene.world();
+    for me in [1, 3] {
+        observation.me = NodeId(me);
+        assert_eq!(observation.missing_replicas(true), Some(1));
+        assert_eq!(observation.missing_replicas(false), Some(0));
+    }
+
+    let receiver_down = scene.without(3, Reachability::Gone).world();
+    assert_eq!(receiver_down.missing_replicas(true), Some(0));
+}
+
+#[test]
+fn a_restarted_node_waits_until_it_knows_that_it_has_caught_up() {
+    let missing = |scene: &Fixture| {
+        ClusterObservation {
+            me: NodeId(3),
+            ..scene.world()
+        }
+        .missing_replicas(false)
+    };
+    let mut scene = Fixture::healthy();
+    scene.copy(1, 0).last_log = Some(5000);
+    assert_eq!(missing(&scene), Some(1));
+    scene.copy(1, 0).term = None;
+    assert_eq!(missing(&scene), Some(1));
+    for reach in [Reachability::Connected, Reachability::Unreachable] {
+        assert_eq!(missing(&Fixture::healthy().without(2, reach)), None);
+    }
+    assert_eq!(
+        missing(&Fixture::healthy().without(1, Reachability::Gone)),
+        None
+    );
+}
+
+#[test]
+fn a_restarted_survivor_does_not_wait_for_a_node_that_is_down() {
+    let observation = Fixture::healthy().without(3, Reachability::Gone).world();
+    assert_eq!(observation.missing_replicas(true), Some(0));
 }

@@ -31,7 +31,7 @@ pub struct Index {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedFile {
-    pub(super) source: ClosedFile,
+    pub source: ClosedFile,
     pub(super) bytes: u64,
     crc32: u32,
     slot: u8,

@@ -53,13 +53,15 @@ impl ClusterService {
             return Ok(None);
         }
         // A standalone node counts as admitted at each start, so it stores its first name.
-        let stored = history.with_inherited(|stores| load_or_store(&stores.config().folder, name));
+        let stored = history
+            .with_inherited(|stores| load_or_store(&stores.config().folder, "archive-name", name));
         stored.await.map(Some)
     }
 }
 
-fn load_or_store(folder: &Path, name: String) -> io::Result<String> {
-    let path = folder.join("archive-name");
+/// Returns the name that `file` holds. Stores `name` there first if it holds none.
+pub(crate) fn load_or_store(folder: &Path, file: &str, name: String) -> io::Result<String> {
+    let path = folder.join(file);
     match fs::read_to_string(&path) {
         Ok(stored) if !stored.is_empty() => return Ok(stored),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -8,10 +8,11 @@ use umbel_core::{
     ids::Name,
     message::{Cause, Message},
     rules::{Action, Input, Target, error_payload},
-    streams::{Author, Provenance, Publisher, parse_basic_ingest},
+    streams::{Provenance, Publisher, parse_basic_ingest},
 };
+use umbel_mqtt::broker::Settled;
 
-use super::{Run, RunState, Step, all_succeed};
+use super::{Run, RunState, Step, settle_all};
 use crate::rules::{
     ActiveRule, RuleEngine,
     action::{REPUBLISH, SINK, Started, is_unfinished_or_failed, reject},
@@ -117,19 +118,19 @@ impl RunState<'_> {
         let at = step.message.received_at;
         self.pending.push(Box::pin(async move {
             let mut failures = Vec::new();
-            let mut needs_retry = false;
+            let mut settled = Settled::DONE;
             for action in started {
-                if let Err((failure, is_transient)) = action.await {
+                if let Err((failure, retry)) = action.await {
                     active.meter.record_failure(&failure, at);
                     failures.push(failure);
-                    needs_retry |= is_transient;
+                    settled = settled.and(retry.unwrap_or(Settled::DONE));
                 }
             }
             if let Some((engine, mut run)) = on_error.filter(|_| !failures.is_empty()) {
                 run.step.error = Some(error_payload(&active.name, &run.step.message, &failures));
-                all_succeed(run.start(&engine)).await;
+                settle_all(run.start(&engine)).await;
             }
-            !needs_retry
+            settled
         }));
     }
 
@@ -206,10 +207,7 @@ impl RunState<'_> {
             }
         }
 
-        engine.publish(
-            message,
-            Author::Rule(self.effective_publisher(firing), provenance),
-        )
+        engine.publish(message, self.effective_publisher(firing), provenance)
     }
 
     /// The permissions that a device from the payload needs. The check starts when `any_device` can be stored.

@@ -10,11 +10,11 @@ use umbel_core::ids::NodeId;
 
 use crate::broker::{
     peers::routes::{Dest, MessageId},
-    ticket::Pending,
+    ticket::{Outcome, Pending},
 };
 
-/// Message IDs kept per destination. Retries arrive within seconds, and a failing shard gets fewer
-/// messages than this in between.
+/// Message IDs kept per destination. Senders share them fairly, so that the traffic of other nodes does
+/// not evict the last IDs of a node whose link is down.
 const ENTRIES_PER_DEST_MAX: usize = 4_096;
 
 /// Sender, message ID, and whether the delivery is for the topic's own device rather than the
@@ -24,7 +24,7 @@ pub(in crate::broker) type DedupKey = (NodeId, MessageId, bool);
 #[derive(Debug, Default)]
 struct DedupWindow {
     outcomes: BTreeMap<DedupKey, Pending>,
-    order: VecDeque<DedupKey>,
+    order: BTreeMap<NodeId, VecDeque<DedupKey>>,
 }
 
 #[derive(Debug, Default)]
@@ -42,15 +42,31 @@ impl RecentDeliveries {
         }
     }
 
+    /// Returns whether a delivery was attempted, whatever its outcome.
+    pub(super) fn contains(&self, dest: Dest, name: &DedupKey) -> bool {
+        self.0
+            .lock()
+            .get(&dest)
+            .is_some_and(|window| window.outcomes.contains_key(name))
+    }
+
+    /// Records a failed first attempt, unless a retry has already begun.
+    pub(super) fn remember_failure(&self, dest: Dest, name: DedupKey) {
+        if !self.contains(dest, &name) {
+            self.remember(dest, name, Pending::Ready(Outcome::Unavailable));
+        }
+    }
+
     /// Records the outcome of a delivery.
     pub(in crate::broker) fn remember(&self, dest: Dest, name: DedupKey, outcome: Pending) {
         let mut shards = self.0.lock();
         let shard = shards.entry(dest).or_default();
         if shard.outcomes.insert(name, outcome).is_none() {
-            shard.order.push_back(name);
+            shard.order.entry(name.0).or_default().push_back(name);
         }
-        if shard.order.len() > ENTRIES_PER_DEST_MAX
-            && let Some(oldest) = shard.order.pop_front()
+        if shard.outcomes.len() > ENTRIES_PER_DEST_MAX
+            && let Some(longest) = shard.order.values_mut().max_by_key(|keys| keys.len())
+            && let Some(oldest) = longest.pop_front()
         {
             shard.outcomes.remove(&oldest);
         }
@@ -59,5 +75,33 @@ impl RecentDeliveries {
     /// Drops the entries of a destination that left this node.
     pub(in crate::broker) fn forget(&self, dest: Dest) {
         self.0.lock().remove(&dest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_storage::Boot;
+
+    use super::*;
+
+    #[test]
+    fn a_busy_sender_does_not_evict_the_ids_of_a_silent_one() {
+        let recent = RecentDeliveries::default();
+        let dest = Dest::Node(NodeId(3));
+        let key = |node, count| {
+            (
+                NodeId(node),
+                MessageId {
+                    boot: Boot(1),
+                    count,
+                },
+                false,
+            )
+        };
+        recent.remember(dest, key(1, 0), Pending::Ready(Outcome::Done));
+        for count in 0..5_000 {
+            recent.remember(dest, key(2, count), Pending::Ready(Outcome::Done));
+        }
+        assert!(recent.contains(dest, &key(1, 0)) && !recent.contains(dest, &key(2, 0)));
     }
 }

@@ -33,7 +33,8 @@ use crate::broker::{
     },
     resend::source_of,
     routing::Routing,
-    ticket::{Outcome, Pending},
+    settled::Settled,
+    ticket::{Outcome, Pending, start_settled},
 };
 
 /// Delay between retries, unless the cluster changes first.
@@ -48,7 +49,7 @@ const NODE_PAUSE: Duration = Duration::from_millis(20);
 impl Routing {
     /// Queues a message until the shard's owner accepts it or it times out.
     pub(super) fn wait_for_owner(
-        &self,
+        self: &Arc<Self>,
         shard: ShardId,
         pieces: Recipients,
         letter: &Envelope,
@@ -61,7 +62,37 @@ impl Routing {
                 drain_queue(Weak::clone(&self.this), awaited),
             ));
         }
-        pending
+        if letter.patience.retries() {
+            return pending;
+        }
+        let routing = Arc::clone(self);
+        let letter = letter.clone();
+        pending.map(move |settled| routing.or_redeliver(settled.outcome, shard, pieces, letter))
+    }
+
+    /// Settles the delivery to one shard. A retry has the same message ID.
+    pub(super) fn or_redeliver(
+        self: Arc<Self>,
+        outcome: Outcome,
+        shard: ShardId,
+        pieces: Recipients,
+        letter: Envelope,
+    ) -> Settled {
+        Settled::or_retry(outcome, move |_| {
+            // A queue would delay the shard's other messages, so a busy owner gets the retry directly.
+            let owner = self.common.nodes.owner(shard);
+            if owner.is_none_or(|owner| self.routes.lanes.blocks(shard, owner.term)) {
+                return self.wait_for_owner(shard, pieces, &letter);
+            }
+            let response = self.deliver_to_owner(shard, &letter, pieces);
+            start_settled(Box::pin(async move {
+                let outcome = outcome_of(response.await);
+                if outcome == Outcome::Unavailable {
+                    return self.wait_for_owner(shard, pieces, &letter).settled().await;
+                }
+                self.or_redeliver(outcome, shard, pieces, letter)
+            }))
+        })
     }
 
     /// Queues a message for an unreachable node that may still have its connections. The publisher

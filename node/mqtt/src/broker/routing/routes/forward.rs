@@ -26,7 +26,7 @@ use crate::broker::{
         broadcast::Enqueued,
         router::{Choice, Receiver, Scope, Shards},
     },
-    ticket::{Outcome, Pending, start},
+    ticket::{Outcome, Pending, start_settled},
 };
 
 /// Timeout for a node to commit a message. Exceeds the retry time for a busy shard.
@@ -123,7 +123,7 @@ impl Routing {
             };
         }
         let letter = Envelope {
-            id: self.routes.next_message_id(),
+            id: self.routes.next_message_id(patience),
             message: Arc::new(message),
             patience,
             lender: None,
@@ -131,7 +131,8 @@ impl Routing {
         };
         let is_matched = !receivers.is_empty();
         let own = own_session_shard(&letter.message, &receivers);
-        let Enqueued { rows, mut queued } = self.enqueue_all(&letter.message, receivers, patience);
+        let Enqueued { rows, mut queued } =
+            self.enqueue_in_order(self.routes.me, &letter, receivers);
         let local = LocalCommits {
             rows,
             own,
@@ -374,7 +375,7 @@ impl Routing {
             return known;
         }
         let routing = Arc::clone(self);
-        known.and(start(Box::pin(async move {
+        known.and(start_settled(Box::pin(async move {
             routing.await_deliveries(&letter, kept, flights).await
         })))
     }
@@ -387,7 +388,7 @@ impl Routing {
         patience: RetryPolicy,
     ) -> Pending {
         let letter = Envelope {
-            id: self.routes.next_message_id(),
+            id: self.routes.next_message_id(patience),
             message: Arc::clone(message),
             patience,
             lender: None,

@@ -275,16 +275,20 @@ impl RetryQueues {
             ..
         } = &mut *all;
         let bytes = cost(&letter.message);
+        // Messages that wait for minutes leave half of the space to wills and deltas.
+        let is_lasting =
+            letter.patience.outlasts_outage() && matches!(awaited, RetryTarget::Owner(_));
+        let divisor = 1 + usize::from(is_lasting);
         let is_full = |lane: &RetryQueue| {
-            lane.waiting.len() >= MESSAGES_MAX || lane.bytes + bytes > BYTES_MAX
+            lane.waiting.len() >= MESSAGES_MAX / divisor || lane.bytes + bytes > BYTES_MAX / divisor
         };
         let known = lanes.get(&awaited);
         let is_first = known.is_none();
-        if known.is_some_and(is_full) || *total + bytes > ALL_BYTES_MAX {
+        if known.is_some_and(is_full) || *total + bytes > ALL_BYTES_MAX / divisor {
             return (Pending::Ready(Outcome::Unavailable), false);
         }
         let within = match awaited {
-            RetryTarget::Owner(_) => letter.patience.delivery_timeout(letter.message.qos),
+            RetryTarget::Owner(_) => letter.patience.delivery_timeout(),
             RetryTarget::Node(..) => NODE_TIMEOUT,
         };
         let lane = lanes.entry(awaited).or_default();

@@ -52,6 +52,7 @@ use super::Routing;
 use crate::broker::{
     common::Common,
     peers::routes::{Dest, MessageId},
+    retry::RetryPolicy,
 };
 
 /// Maximum number of remote filters. A destination that would exceed it gets every message.
@@ -114,10 +115,11 @@ impl Routes {
     }
 
     /// Allocates a message ID.
-    pub(super) fn next_message_id(&self) -> MessageId {
+    pub(super) fn next_message_id(&self, policy: RetryPolicy) -> MessageId {
         MessageId {
             boot: self.boot,
-            count: self.count.fetch_add(1, Ordering::Relaxed),
+            count: self.count.fetch_add(2, Ordering::Relaxed)
+                + u64::from(policy == RetryPolicy::NeverLegacyClient),
         }
     }
 

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{self, Instant};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
+    cluster::Release,
     ids::{NodeId, ShardId},
     message::Message,
     supervision::critical,
@@ -165,7 +166,7 @@ impl Routing {
                 self.common.report_not_retained(&message);
                 self.fan_out(*message, patience, Pending::Ready(Outcome::QuotaExceeded))
             },
-            Added::Full(_) => Pending::Ready(Outcome::QuotaExceeded),
+            Added::Full(_) => self.or_route_again(Outcome::QuotaExceeded, patience).into(),
         })
     }
 
@@ -187,12 +188,13 @@ impl Routing {
         self.common.nodes.owner(shard).map(|owner| owner.node)
     }
 
-    /// Stores a retained message at its topic's owner, and retries across owner changes.
+    /// Stores a retained message at its topic's owner, and retries across owner changes. Returns `None`
+    /// if the message exceeds a quota.
     pub(in crate::broker) async fn retain_at_owner(
         self: Arc<Self>,
         message: Message,
         patience: RetryPolicy,
-    ) -> Outcome {
+    ) -> Option<Outcome> {
         let until = Instant::now() + patience.owner_timeout();
         let mut changes = self.common.nodes.changes();
         let message = Arc::new(message);
@@ -200,37 +202,60 @@ impl Routing {
             changes.mark_unchanged();
             let me = self.common.nodes.me();
             let outcome = match self.topic_owner(&message.topic) {
-                Some(node) if node == me => self.retain_local(&message, patience).outcome().await,
-                Some(node) => {
-                    let is_patient = patience.retries();
-                    let ask = build_retain_request(Arc::clone(&message), is_patient);
-                    match self
-                        .common
-                        .peers
-                        .request(node, PeerRequest::Routes(ask), FORWARD_TIMEOUT)
-                        .await
-                    {
-                        Ok(PeerResponse::Routes(words::RouteResponse::Kept(kept))) => kept.into(),
-                        Ok(_) | Err(_) => Outcome::Unavailable,
-                    }
-                },
+                Some(node) if node == me => self.retain_local(&message, patience)?.outcome().await,
+                Some(node) => self.retain_remote(node, &message, patience).await?,
                 None => Outcome::Unavailable,
             };
             if outcome != Outcome::Unavailable || Instant::now() >= until {
-                return outcome;
+                return Some(outcome);
             }
             drop(time::timeout(RETRY_DELAY, changes.changed()).await);
         }
     }
 
-    /// Stores a retained message whose topic this node owns.
-    fn retain_local(self: &Arc<Self>, message: &Message, patience: RetryPolicy) -> Pending {
+    async fn retain_remote(
+        &self,
+        node: NodeId,
+        message: &Arc<Message>,
+        patience: RetryPolicy,
+    ) -> Option<Outcome> {
+        if patience == RetryPolicy::RetainOnly {
+            match self.retained_get(&message.topic).await {
+                Ok(Some(stored)) if stored.received_at > message.received_at => {
+                    return Some(Outcome::Done);
+                },
+                Ok(_) => {},
+                Err(_unavailable) => return Some(Outcome::Unavailable),
+            }
+        }
+
+        let request = PeerRequest::Routes(build_retain_request(
+            Arc::clone(message),
+            patience.retries(),
+        ));
+        match self
+            .common
+            .peers
+            .request(node, request, FORWARD_TIMEOUT)
+            .await
+        {
+            Ok(PeerResponse::Routes(words::RouteResponse::Kept(kept))) => {
+                Some(Outcome::from(kept)).filter(|kept| *kept != Outcome::QuotaExceeded)
+            },
+            Ok(PeerResponse::Routes(words::RouteResponse::RetainRejected)) => {
+                Some(Outcome::QuotaExceeded)
+            },
+            Ok(_) | Err(_) => Some(Outcome::Unavailable),
+        }
+    }
+
+    /// Stores a retained message whose topic this node owns. Returns `None` if it exceeds a quota.
+    fn retain_local(self: &Arc<Self>, message: &Message, patience: RetryPolicy) -> Option<Pending> {
         let shard = ShardId::for_key(&message.topic, self.common.ledger.shards());
         if !self.is_served(&self.routes.loaded_shards(), shard) {
-            return Pending::Ready(Outcome::Unavailable); // The shard's retained messages are not loaded yet.
+            return Some(Pending::Ready(Outcome::Unavailable)); // The shard's retained messages are not loaded yet.
         }
-        self.retain(message, patience)
-            .unwrap_or(Pending::Ready(Outcome::QuotaExceeded))
+        self.retain(message, patience).ok()
     }
 
     /// Handles another node's request to store a retained message.
@@ -240,7 +265,17 @@ impl Routing {
         is_patient: bool,
     ) -> BoxFuture<'static, Result<words::RouteResponse, String>> {
         let kept = self.retain_local(message, RetryPolicy::from_retry_flag(is_patient));
-        Box::pin(async move { Ok(words::RouteResponse::Kept(kept.outcome().await.into())) })
+        let is_upgraded = self.common.nodes.oldest_release() >= Release::V0_4;
+        Box::pin(async move {
+            let Some(kept) = kept else {
+                return Ok(words::RouteResponse::Kept(Outcome::QuotaExceeded.into()));
+            };
+            let outcome = kept.outcome().await;
+            if is_upgraded && outcome == Outcome::QuotaExceeded {
+                return Ok(words::RouteResponse::RetainRejected);
+            }
+            Ok(words::RouteResponse::Kept(outcome.into()))
+        })
     }
 
     /// Retained messages of some shards, in the order of their topics.
@@ -335,29 +370,32 @@ async fn drain_topic(routing: Weak<Routing>, topic: String) {
         let Some((message, patience)) = routing.routes.topics.first(&topic) else {
             return;
         };
-        let mut kept = Outcome::NoMatch;
+        let mut kept = Some(Outcome::NoMatch);
         if message.retain {
             kept = Arc::clone(&routing)
                 .retain_at_owner(message.clone(), patience)
                 .await;
         }
         // As with a local owner, a message over the quota is not delivered either if its publisher
-        // will resend it.
+        // will resend it. At a busy shard, this node retries only the write, which keeps the order.
+        let is_held_back = kept.is_none() || patience == RetryPolicy::Never;
+        let kept = kept.unwrap_or(Outcome::QuotaExceeded);
         let is_full = kept == Outcome::QuotaExceeded;
-        let pending = if is_full && !is_never_resent(&message, patience) {
-            Pending::Ready(kept)
+        let is_final = is_never_resent(&message, patience);
+        let pending = if is_full && !is_final && is_held_back {
+            routing.or_route_again(kept, patience).into()
         } else {
-            if is_full {
+            if is_full && is_final {
                 routing.common.report_not_retained(&message);
             }
-            routing.fan_out(message, patience, Pending::Ready(kept))
+            let kept = routing.or_route_again(kept, RetryPolicy::RetainOnly);
+            routing.fan_out(message, patience, kept.into())
         };
         let (settler, goes_on) = routing.routes.topics.done(&topic);
         if let Some(settler) = settler {
             drop(start(Box::pin(async move {
-                let outcome = pending.outcome().await;
-                settler.complete(outcome);
-                outcome
+                settler.settle(pending.settled().await);
+                Outcome::Done
             })));
         }
         if !goes_on {

@@ -20,7 +20,7 @@ use crate::broker::{
     retry::RetryPolicy,
     routing::{
         Routing,
-        broadcast::Enqueued,
+        broadcast::{Enqueued, needs_row},
         router::{Choice, Scope, Shards},
     },
     ticket::{Outcome, Pending},
@@ -67,7 +67,7 @@ impl Routing {
     /// Delivers a message only to a device's subscriptions to its own topics. Fails unless this node
     /// owns the device's shard.
     pub(in crate::broker) fn route_to_device(self: &Arc<Self>, message: Message) -> Pending {
-        let message = Arc::new(message);
+        let envelope = self.new_envelope(&Arc::new(message), RetryPolicy::WhileBusy);
         if self.common.is_standalone() {
             let no_shards = BTreeMap::new();
             let scope = Scope {
@@ -75,17 +75,10 @@ impl Routing {
                 durable: Shards::Of(&no_shards, Choice::Only(&[])),
                 ..Scope::ALL
             };
-            let (matched, enqueued) = self.deliver_local(&message, &scope, RetryPolicy::WhileBusy);
+            let (matched, enqueued) = self.deliver_local(self.routes.me, &envelope, &scope);
             return Pending::Ready(matched).and(enqueued.all());
         }
 
-        let envelope = Envelope {
-            id: self.routes.next_message_id(),
-            message,
-            patience: RetryPolicy::WhileBusy,
-            lender: None,
-            relay: None,
-        };
         let deliver = envelope.deliver(&NodeRecipients {
             own: OwnTopicScope::Everywhere,
             ..NodeRecipients::default()
@@ -136,8 +129,8 @@ impl Routing {
             own_clean: place.is_here,
             own_durable: place.shard.is_some(),
         };
-        let patience = RetryPolicy::from_retry_flag(deliver.is_patient);
-        let (matched, enqueued) = self.deliver_local(&deliver.message, &scope, patience);
+        let envelope = Envelope::from(deliver);
+        let (matched, enqueued) = self.deliver_local(from, &envelope, &scope);
         // A node that lost or just regained the shard must not even report that there are no
         // subscribers.
         let of = |shard: ShardId| {
@@ -163,7 +156,7 @@ impl Routing {
         if let Some(shard) = place.shard {
             own = of(shard);
             if let Some(node) = place.gateway {
-                own = own.and(self.forward_to_gateway(node, &deliver.message, patience));
+                own = own.and(self.forward_to_gateway(node, &deliver.message, envelope.patience));
             }
             remember(shard, device, &own);
         }
@@ -234,8 +227,11 @@ impl Routing {
         if let DedupResult::Known(pending) = self.deduplicate(homes, shard, (name, is_named)) {
             return Err(pending);
         }
+        // An attempt whose commit failed has already reached a clean session.
+        let is_retry = is_named && self.routes.recent.contains(Dest::Shard(shard), name);
         let node = self
             .gateway_of(&client)
+            .filter(|_| !is_retry)
             .filter(|node| relay.is_none_or(|relay| !relay.except.contains(node)));
         Ok(OwnTopicRoute {
             shard: Some(shard),
@@ -248,12 +244,13 @@ impl Routing {
     /// the durable ones.
     fn deliver_local(
         self: &Arc<Self>,
-        message: &Arc<Message>,
+        from: NodeId,
+        envelope: &Envelope,
         scope: &Scope<'_>,
-        patience: RetryPolicy,
     ) -> (Outcome, Enqueued) {
+        let message = &envelope.message;
         let publisher = message.publisher.as_ref();
-        let receivers = self
+        let mut receivers = self
             .router
             .receivers(&message.topic, publisher, scope, |_group| {});
         let matched = if receivers.is_empty() {
@@ -261,7 +258,34 @@ impl Routing {
         } else {
             Outcome::Done
         };
-        (matched, self.enqueue_all(message, receivers, patience))
+
+        // An attempt whose commit failed has already reached the subscriptions with QoS 0.
+        let is_retry = |shard| {
+            let mut keys = [false, true]
+                .into_iter()
+                .map(|own| (from, envelope.id, own));
+            keys.any(|key| self.routes.recent.contains(Dest::Shard(shard), &key))
+        };
+        if message.qos > Qos::AtMostOnce {
+            receivers.retain(|one| {
+                !one.mailbox.is_durable()
+                    || needs_row(message, one)
+                    || !is_retry(one.mailbox.shard())
+            });
+        }
+        (matched, self.enqueue_in_order(from, envelope, receivers))
+    }
+}
+
+impl From<&Deliver> for Envelope {
+    fn from(deliver: &Deliver) -> Self {
+        Self {
+            id: deliver.id,
+            message: Arc::clone(&deliver.message),
+            patience: RetryPolicy::from_retry_flag(deliver.is_patient),
+            lender: None,
+            relay: None,
+        }
     }
 }
 

@@ -16,10 +16,11 @@ use crate::broker::{
     metrics::{self, Forwarded},
     peers::{
         PeerResponse,
-        routes::{self as words, DeliveryOutcome, OwnTopicScope},
+        routes::{self as words, Dest, OwnTopicScope},
     },
     retry::RetryPolicy,
     routing::Routing,
+    settled::Settled,
     ticket::{Outcome, Pending},
 };
 
@@ -43,11 +44,23 @@ pub(super) struct RemoteDelivery {
 
 /// The recipients to retry, by shard.
 #[derive(Default)]
-struct Failed(BTreeMap<ShardId, Recipients>);
+struct Failed {
+    /// They wait for the next owner.
+    unavailable: BTreeMap<ShardId, Recipients>,
+    /// The shard is busy or full. The publisher decides about a retry.
+    rejected: BTreeMap<ShardId, Recipients>,
+}
 
 impl Failed {
-    fn add(&mut self, shard: ShardId, pieces: Recipients) {
-        *self.0.entry(shard).or_default() |= pieces;
+    /// Records a temporary failure, and returns any other outcome.
+    fn record(&mut self, shard: ShardId, pieces: Recipients, outcome: Outcome) -> Outcome {
+        let shards = match outcome {
+            Outcome::Unavailable => &mut self.unavailable,
+            Outcome::QuotaExceeded => &mut self.rejected,
+            Outcome::Done | Outcome::NoMatch | Outcome::TooLarge => return outcome,
+        };
+        *shards.entry(shard).or_default() |= pieces;
+        Outcome::NoMatch
     }
 }
 
@@ -59,7 +72,7 @@ impl Routing {
         letter: &Envelope,
         kept: LocalCommits,
         flights: Vec<RemoteDelivery>,
-    ) -> Outcome {
+    ) -> Settled {
         let device = device_of(&letter.message.topic, letter.relay.as_deref());
         let own_shard = device.map(|client| self.common.shard_of(&client));
         let own = kept.own;
@@ -72,15 +85,19 @@ impl Routing {
             }
             async move {
                 let mut failed = Failed::default();
-                let mut outcome = letter.patience.classify(pending.outcome().await);
-                if outcome == Outcome::Unavailable {
-                    outcome = Outcome::NoMatch;
-                    failed.add(shard, Recipients::SESSIONS);
-                    if own == Some(shard) {
-                        failed.add(shard, Recipients::OWN);
-                    }
+                let outcome = letter.patience.classify(pending.outcome().await);
+                if !outcome.is_done() && routing.routes.is_loaded(shard) {
+                    routing.routes.recent.remember_failure(
+                        Dest::Shard(shard),
+                        (routing.routes.me, letter.id, false),
+                    );
                 }
-                outcome.and(routing.try_again(letter, failed, reservations).await)
+                let pieces = Recipients {
+                    sessions: true,
+                    own: own == Some(shard),
+                };
+                let outcome = failed.record(shard, pieces, outcome);
+                Settled::new(outcome).and(routing.try_again(letter, failed, reservations).await)
             }
         });
         let flights = flights
@@ -108,12 +125,12 @@ impl Routing {
                     if is_lost {
                         outcome = outcome.and(routing.wait_for_node(node, part.volatile(), letter));
                     }
-                    outcome.and(routing.try_again(letter, failed, reservations).await)
+                    Settled::new(outcome).and(routing.try_again(letter, failed, reservations).await)
                 }
             });
         let (rows, flights) = tokio::join!(join_all(rows), join_all(flights));
         let all = rows.into_iter().chain(flights);
-        all.fold(Outcome::NoMatch, Outcome::and)
+        all.fold(Settled::new(Outcome::NoMatch), Settled::and)
     }
 
     fn reserve(&self, shard: ShardId, node: NodeId) -> Reservation<'_> {
@@ -125,24 +142,33 @@ impl Routing {
     }
 
     async fn try_again(
-        &self,
+        self: &Arc<Self>,
         letter: &Envelope,
         failed: Failed,
         reservations: Vec<Reservation<'_>>,
-    ) -> Outcome {
+    ) -> Settled {
         // Queue all parts before awaiting any, to keep them ahead of later messages.
         let waiting: Vec<Pending> = failed
-            .0
+            .unavailable
             .into_iter()
             .map(|(shard, pieces)| self.wait_for_owner(shard, pieces, letter))
             .collect();
         drop(reservations);
 
-        let mut outcome = Outcome::NoMatch;
-        for pending in waiting {
-            outcome = outcome.and(pending.outcome().await);
+        let mut settled = Settled::new(Outcome::NoMatch);
+        for (shard, pieces) in failed.rejected {
+            let routing = Arc::clone(self);
+            settled = settled.and(routing.or_redeliver(
+                Outcome::QuotaExceeded,
+                shard,
+                pieces,
+                letter.clone(),
+            ));
         }
-        outcome
+        for pending in waiting {
+            settled = settled.and(pending.settled().await);
+        }
+        settled
     }
 }
 
@@ -155,7 +181,6 @@ fn evaluate_response(
     policy: RetryPolicy,
 ) -> Outcome {
     let mut outcome = Outcome::NoMatch;
-    let mut is_taken = true;
     if let Ok(PeerResponse::Routes(words::RouteResponse::Delivered {
         others,
         own,
@@ -164,20 +189,14 @@ fn evaluate_response(
     {
         outcome = outcome.and(others.into());
         for (shard, delivered) in shards {
-            if policy.classify(delivered.into()) == Outcome::Unavailable {
-                is_taken = false;
-                failed.add(shard, Recipients::SESSIONS);
-            } else {
-                outcome = outcome.and(delivered.into());
-            }
+            let delivered = policy.classify(delivered.into());
+            outcome = outcome.and(failed.record(shard, Recipients::SESSIONS, delivered));
         }
-        match (own, own_shard) {
-            (DeliveryOutcome::Unavailable, Some(shard)) => {
-                is_taken = false;
-                failed.add(shard, Recipients::OWN);
-            },
-            (own, _) => outcome = outcome.and(own.into()),
-        }
+        outcome = outcome.and(match own_shard {
+            Some(shard) => failed.record(shard, Recipients::OWN, own.into()),
+            None => own.into(),
+        });
+        let is_taken = failed.unavailable.is_empty() && failed.rejected.is_empty();
         metrics::forwarded(if is_taken && outcome.is_done() {
             Forwarded::Done
         } else {
@@ -187,10 +206,10 @@ fn evaluate_response(
     }
     metrics::forwarded(Forwarded::Lost);
     for shard in &part.shards {
-        failed.add(*shard, Recipients::SESSIONS);
+        failed.record(*shard, Recipients::SESSIONS, Outcome::Unavailable);
     }
     if let Some(shard) = own_shard.filter(|_| part.own == OwnTopicScope::Everywhere) {
-        failed.add(shard, Recipients::OWN);
+        failed.record(shard, Recipients::OWN, Outcome::Unavailable);
     }
     outcome
 }

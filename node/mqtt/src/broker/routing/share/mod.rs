@@ -30,7 +30,8 @@ use crate::broker::{
         routes::{self as words, Dest, Picked},
     },
     retry::RetryPolicy,
-    ticket::{Outcome, Pending, start},
+    settled::Settled,
+    ticket::{Outcome, Pending, start_settled},
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -76,29 +77,43 @@ impl Routing {
                 all = all.and(Pending::Ready(self.share_at_most_once(&letter, &filter)));
                 continue;
             }
-            let routing = Arc::clone(self);
-            all = all.and(start(Box::pin(async move {
-                let outcome = routing.find_member(&letter, &filter).await;
-                match outcome {
-                    Outcome::NoMatch => {
-                        let has_members = !routing.locate_members(&filter).places.is_empty();
-                        metrics::dropped(DropReason::NotAuthorized, has_members.into());
-                        return otherwise;
-                    },
-                    Outcome::Done => {},
-                    Outcome::QuotaExceeded | Outcome::TooLarge => {
-                        metrics::dropped(DropReason::QueueFull, 1);
-                        let is_told = patience == RetryPolicy::Never;
-                        if !(is_told && routing.has_connected_member(&filter)) {
-                            return Outcome::Done; // as with any subscriber whose queue is full
-                        }
-                    },
-                    Outcome::Unavailable => metrics::dropped(DropReason::NodeUnreachable, 1),
-                }
-                outcome
-            })));
+            let search = MemberSearch::new(message.qos);
+            all = all.and(Arc::clone(self).share_with_group(letter, filter, search, otherwise));
         }
         all
+    }
+
+    /// A retry continues the search with the same message ID.
+    fn share_with_group(
+        self: Arc<Self>,
+        letter: Envelope,
+        filter: Filter,
+        mut search: MemberSearch<MemberLocation>,
+        otherwise: Outcome,
+    ) -> Pending {
+        start_settled(Box::pin(async move {
+            let outcome = self.find_member(&letter, &filter, &mut search).await;
+            match outcome {
+                Outcome::NoMatch => {
+                    let has_members = !self.locate_members(&filter).places.is_empty();
+                    metrics::dropped(DropReason::NotAuthorized, has_members.into());
+                    return Settled::new(otherwise);
+                },
+                Outcome::Done => {},
+                Outcome::QuotaExceeded | Outcome::TooLarge => {
+                    metrics::dropped(DropReason::QueueFull, 1);
+                    let is_told =
+                        matches!(letter.patience, RetryPolicy::Never | RetryPolicy::Bridge);
+                    if !(is_told && self.has_connected_member(&filter)) {
+                        return Settled::DONE; // as with any subscriber whose queue is full
+                    }
+                },
+                Outcome::Unavailable => metrics::dropped(DropReason::NodeUnreachable, 1),
+            }
+            Settled::or_retry(outcome, move |_| {
+                self.share_with_group(letter, filter, search, otherwise)
+            })
+        }))
     }
 
     /// Waits for missing snapshots, then delivers to the groups that they reveal. A blind
@@ -112,25 +127,32 @@ impl Routing {
         if letter.message.qos == Qos::AtMostOnce || self.routes.table().is_complete() {
             return Pending::Ready(otherwise);
         }
-        let (routing, letter, known) = (Arc::clone(self), letter.clone(), known.to_vec());
-        start(Box::pin(async move {
-            let otherwise = routing
-                .await_snapshots(letter.patience)
-                .await
-                .and(otherwise);
+        Arc::clone(self).await_late_groups(letter.clone(), known.to_vec(), otherwise)
+    }
+
+    fn await_late_groups(
+        self: Arc<Self>,
+        letter: Envelope,
+        mut known: Vec<Filter>,
+        otherwise: Outcome,
+    ) -> Pending {
+        start_settled(Box::pin(async move {
+            let snapshots = self.await_snapshots(letter.patience).await;
             let mut found = RemoteMatches::default();
-            routing
-                .routes
-                .table()
-                .find(&letter.message.topic, &mut found);
+            self.routes.table().find(&letter.message.topic, &mut found);
             let mut late: Vec<_> = found.shared.into_iter().map(|found| found.filter).collect();
             // A shard that this node has acquired meanwhile is in the router, not in the table.
-            late.extend(routing.router.groups(&letter.message.topic));
+            late.extend(self.router.groups(&letter.message.topic));
             late.sort_unstable();
             late.dedup();
             late.retain(|filter| !known.contains(filter));
-            let shared = routing.share(&letter.message, late, letter.patience, otherwise);
-            shared.outcome().await.and(otherwise)
+            known.extend_from_slice(&late);
+
+            let shared = self.share(&letter.message, late, letter.patience, otherwise);
+            let unknown = Settled::or_retry(snapshots, move |_| {
+                self.await_late_groups(letter, known, otherwise)
+            });
+            shared.settled().await.and(unknown)
         }))
     }
 
@@ -154,9 +176,9 @@ impl Routing {
     }
 
     /// Wraps a message with a new ID, because each group's delivery is deduplicated separately.
-    fn new_envelope(&self, message: &Arc<Message>, patience: RetryPolicy) -> Envelope {
+    pub(super) fn new_envelope(&self, message: &Arc<Message>, patience: RetryPolicy) -> Envelope {
         Envelope {
-            id: self.routes.next_message_id(),
+            id: self.routes.next_message_id(patience),
             message: Arc::clone(message),
             patience,
             lender: None,
@@ -209,7 +231,8 @@ impl Routing {
         filter: &Filter,
     ) -> Outcome {
         let letter = self.new_envelope(message, RetryPolicy::Never);
-        self.find_member(&letter, filter).await
+        self.find_member(&letter, filter, &mut MemberSearch::new(message.qos))
+            .await
     }
 
     /// Offers a message that is queued for one member to another that is connected and not busy.
@@ -237,10 +260,14 @@ impl Routing {
     }
 
     /// Offers a message until a member accepts it, no member exists or the timeout expires.
-    async fn find_member(self: &Arc<Self>, letter: &Envelope, filter: &Filter) -> Outcome {
+    async fn find_member(
+        self: &Arc<Self>,
+        letter: &Envelope,
+        filter: &Filter,
+        search: &mut MemberSearch<MemberLocation>,
+    ) -> Outcome {
         let until = Instant::now() + letter.patience.owner_timeout();
         let mut changes = self.common.nodes.changes();
-        let mut search = MemberSearch::new(letter.message.qos);
         loop {
             changes.mark_unchanged();
             let seen = self.locate_members(filter);

@@ -116,6 +116,6 @@ fn a_qos_2_message_of_an_mqtt_3_client_keeps_its_id_through_a_partition() {
     }];
     lanes.settle(shard, &failure, began + Duration::from_secs(10));
     assert_eq!(pending.known(), None);
-    lanes.settle(shard, &failure, Instant::now() + Duration::from_secs(21));
+    lanes.settle(shard, &failure, Instant::now() + Duration::from_mins(11));
     assert_eq!(pending.known(), Some(Outcome::Unavailable));
 }

@@ -1,0 +1,248 @@
+//! Decides which links between nodes are cut, and whether this node should give up its clients.
+//!
+//! Time is counted in checks, which run once per second. A process pause therefore counts as one
+//! check, however long it lasts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    cluster::{ClusterMap, Roles},
+    ids::{NodeId, ShardId},
+};
+
+/// Consecutive failed checks that confirm a cut.
+const CUT_CHECKS: u32 = 5;
+/// Passed checks that end a cut, so that a flapping link moves no shards back.
+const HEALED_CHECKS: u32 = 5;
+/// Checks without a result that end a cut. An overloaded relay must not end it at once.
+const EXPIRY_CHECKS: u32 = 120;
+/// Failed checks after which a node stops waiting for shards to move or for the link to return.
+const LASTING_CHECKS: u32 = 15;
+/// Consecutive checks without a quorum that confirm an isolation. Outlasts a failover under overload.
+const ISOLATED_CHECKS: u32 = 10;
+
+/// The link between two nodes, with the lower ID first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Link(NodeId, NodeId);
+
+impl Link {
+    pub fn new(one: NodeId, other: NodeId) -> Self {
+        Self(one.min(other), one.max(other))
+    }
+
+    pub const fn ends(self) -> [NodeId; 2] {
+        [self.0, self.1]
+    }
+
+    /// Returns the other end, if `node` is one of the two.
+    pub fn peer_of(self, node: NodeId) -> Option<NodeId> {
+        let other = if node == self.0 { self.1 } else { self.0 };
+        self.ends().contains(&node).then_some(other)
+    }
+}
+
+/// A node's own statement about its links. Part of the wire format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkReport {
+    pub unreachable: BTreeSet<NodeId>,
+    pub owns_shards: bool,
+}
+
+/// The observations of one check.
+#[derive(Clone, Debug, Default)]
+pub struct LinkCheck {
+    /// The reports of this node and of the nodes that have just responded.
+    pub reports: BTreeMap<NodeId, LinkReport>,
+    /// The nodes to which no relay has a link.
+    pub down: BTreeSet<NodeId>,
+    /// The unreachable nodes whose process is not known to have ended.
+    pub silent: BTreeSet<NodeId>,
+    /// The groups whose leader this node reaches.
+    pub served: BTreeSet<ShardId>,
+    /// The factor by which an overloaded node waits longer before it confirms a fault. 0 means 1.
+    pub slowdown: u32,
+}
+
+/// The reason why other nodes would serve this node's clients better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Partition {
+    #[error("this node reaches no quorum, and the nodes that it cannot reach may have one")]
+    Isolated,
+    #[error(
+        "the link to node {0} is cut, so clients here cannot reach that node's shards or clients"
+    )]
+    CutFrom(NodeId),
+}
+
+/// The confirmed network faults, as one node sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkStatus {
+    /// The links that are down although both nodes run.
+    pub cuts: BTreeSet<Link>,
+    pub partition: Option<Partition>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct CheckCounts {
+    failed: u32,
+    /// Checks since the last failed one.
+    age: u32,
+    /// Those of them in which the link worked or an end was down.
+    passed: u32,
+}
+
+/// Turns a series of checks into a [`LinkStatus`].
+#[derive(Debug, Default)]
+pub struct LinkTracker {
+    links: BTreeMap<Link, CheckCounts>,
+    /// The nodes that owned shards in their last report.
+    owners: BTreeSet<NodeId>,
+    isolated: u32,
+    checks: u32,
+}
+
+impl LinkTracker {
+    /// The links that the next check must cover.
+    pub fn suspects(&self) -> impl Iterator<Item = Link> {
+        self.links.keys().copied()
+    }
+
+    pub fn record(&mut self, me: NodeId, map: &ClusterMap, check: &LinkCheck) -> LinkStatus {
+        let mut failed = BTreeSet::new();
+        self.owners.retain(|node| !check.reports.contains_key(node));
+        for (node, report) in &check.reports {
+            // A node without a report is dead, paused or overloaded. Its links prove nothing.
+            let running = report
+                .unreachable
+                .iter()
+                .filter(|peer| check.reports.contains_key(peer));
+            failed.extend(running.map(|peer| Link::new(*node, *peer)));
+            self.owners.extend(report.owns_shards.then_some(*node));
+        }
+
+        self.links.retain(|link, counts| {
+            let ends = link.ends();
+            let has_result = ends.iter().all(|end| check.reports.contains_key(end))
+                || ends.iter().any(|end| check.down.contains(end));
+            counts.age += 1;
+            counts.passed += u32::from(has_result);
+            let has_ended = counts.passed >= HEALED_CHECKS || counts.age >= EXPIRY_CHECKS;
+            failed.contains(link) || counts.failed >= CUT_CHECKS && !has_ended
+        });
+
+        self.checks = self.checks.wrapping_add(1);
+        let weight = u32::from(self.checks.is_multiple_of(check.slowdown.max(1)));
+        for link in failed {
+            let counts = self.links.entry(link).or_default();
+            counts.failed = counts.failed.saturating_add(weight);
+            counts.age = 0;
+            counts.passed = 0;
+        }
+        self.isolated = if is_isolated(map, check) {
+            self.isolated.saturating_add(weight)
+        } else {
+            0
+        };
+
+        let partition = if self.isolated >= ISOLATED_CHECKS {
+            Some(Partition::Isolated)
+        } else {
+            self.cut_from(me, map).map(Partition::CutFrom)
+        };
+        LinkStatus {
+            cuts: self.failed_for(CUT_CHECKS),
+            partition,
+        }
+    }
+
+    fn failed_for(&self, checks: u32) -> BTreeSet<Link> {
+        let links = self
+            .links
+            .iter()
+            .filter(|(_, counts)| counts.failed >= checks);
+        links.map(|(link, _)| *link).collect()
+    }
+
+    /// Returns the node across a lasting cut, if the clients of `me` should move because of it.
+    fn cut_from(&self, me: NodeId, map: &ClusterMap) -> Option<NodeId> {
+        let peer = self
+            .failed_for(LASTING_CHECKS)
+            .iter()
+            .find_map(|link| link.peer_of(me))?;
+        let vacated = gateways_to_vacate(map, &self.failed_for(CUT_CHECKS), &self.owners);
+        vacated.contains(&me).then_some(peer)
+    }
+}
+
+impl LinkStatus {
+    /// Returns the cuts that shard owners should avoid. No shard moves for the sake of a drained node,
+    /// or of a pure gateway that gives up its clients.
+    pub fn cuts_for_placement(&self, map: &ClusterMap) -> BTreeSet<Link> {
+        let owners = active_nodes(map, |roles| roles.shards);
+        let vacated = &gateways_to_vacate(map, &self.cuts, &owners) - &owners;
+        let serving = &active_nodes(map, |_| true) - &vacated;
+        let mut cuts = self.cuts.clone();
+        cuts.retain(|link| link.ends().iter().all(|end| serving.contains(end)));
+        cuts
+    }
+}
+
+fn active_nodes(map: &ClusterMap, has_role: fn(Roles) -> bool) -> BTreeSet<NodeId> {
+    let nodes = map
+        .members()
+        .filter(|(_, node)| node.is_active() && has_role(node.profile.roles));
+    nodes.map(|(id, _)| id).collect()
+}
+
+pub(super) fn count_cuts(cuts: &BTreeSet<Link>, node: NodeId) -> usize {
+    cuts.iter().filter_map(|link| link.peer_of(node)).count()
+}
+
+/// Chooses one gateway of each cut link that separates clients from other clients or from shards.
+/// Chooses none if fewer than half of the gateways would remain.
+fn gateways_to_vacate(
+    map: &ClusterMap,
+    cuts: &BTreeSet<Link>,
+    owners: &BTreeSet<NodeId>,
+) -> BTreeSet<NodeId> {
+    let gateways = active_nodes(map, |roles| roles.gateway);
+    let hosts = active_nodes(map, |roles| roles.shards);
+    let needed = &gateways | owners;
+    let mut open = cuts.clone();
+    open.retain(|link| link.ends().iter().all(|end| needed.contains(end)));
+
+    let mut chosen = BTreeSet::new();
+    while let Some(worst) = open
+        .iter()
+        .flat_map(|link| link.ends())
+        .filter(|node| gateways.contains(node))
+        .max_by_key(|node| {
+            (
+                count_cuts(&open, *node),
+                !owners.contains(node),
+                !hosts.contains(node),
+                *node,
+            )
+        })
+    {
+        open.retain(|link| link.peer_of(worst).is_none());
+        chosen.insert(worst);
+    }
+    if chosen.len() * 2 > gateways.len() {
+        chosen.clear();
+    }
+    chosen
+}
+
+/// A node that reaches most shard owners keeps working without the meta group.
+fn is_isolated(map: &ClusterMap, check: &LinkCheck) -> bool {
+    map.shards.get(&ShardId::META).is_some_and(|meta| {
+        let voters = meta.voters();
+        let shards = map.shards.len() - 1;
+        !check.served.contains(&ShardId::META)
+            && check.served.len() * 2 <= shards
+            && voters.intersection(&check.silent).count() * 2 > voters.len()
+    })
+}

@@ -1,0 +1,66 @@
+//! Commands that tell an operator whether to stop a node. The server decides.
+
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{BLOCKED_TIMEOUT, POLL_INTERVAL, find_node};
+use crate::commands::{
+    CommandOutput, client::Client, failure::CommandError, show::items, stderr_output,
+};
+
+pub(super) async fn check(client: &Client, node: u64) -> Result<CommandOutput, CommandError> {
+    let found = find_node(client, node)
+        .await?
+        .ok_or_else(|| CommandError::Refused {
+            status: 404,
+            detail: format!("there is no node {node}"),
+        })?;
+    if found.get("safe_to_stop") == Some(&Value::Bool(true)) {
+        return Ok(stderr_output(format!("node {node} is safe to stop\n")));
+    }
+    let why = blocker(&found).unwrap_or("the server's release cannot check this");
+    Err(CommandError::Refused {
+        status: 409,
+        detail: format!("do not stop node {node}: {why}"),
+    })
+}
+
+/// Waits briefly until a drained node is safe to stop.
+pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOutput, CommandError> {
+    let drained = format!("node {node} owns no shard and has no client");
+    let choices = format!("`umbel ctl node remove {node}`, or `umbel ctl node undrain {node}`");
+    let deadline = Instant::now() + BLOCKED_TIMEOUT;
+    loop {
+        let list = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
+        let nodes = || items(&list, "items");
+        let Some(why) = nodes().find(|one| one["id"] == node).and_then(blocker) else {
+            return Ok(stderr_output(format!("{drained}: stop it, {choices}\n")));
+        };
+        let detail = format!("{drained}, but do not stop it: {why}");
+
+        // One of two nodes is never safe to stop, but its removal starts with a drain.
+        let is_pair = |role: &str| {
+            nodes()
+                .filter(|one| items(one, "roles").any(|has| has == role))
+                .count()
+                == 2
+        };
+        let is_other_down = nodes().any(|one| one["id"] != node && one["state"] == "down");
+        if !is_other_down && (is_pair("shards") || is_pair("voter")) {
+            return Ok(stderr_output(format!(
+                "warning: {detail}. You can run {choices}\n"
+            )));
+        }
+        if is_other_down || Instant::now() > deadline {
+            return Err(CommandError::Refused {
+                status: 409,
+                detail,
+            });
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+pub(super) fn blocker(node: &Value) -> Option<&str> {
+    node.get("stop_blocked")?.as_str()
+}

@@ -1,0 +1,24 @@
+//! A gateway's part of an online repair.
+
+use std::sync::Arc;
+
+use umbel_cluster::meta::Meta;
+use umbel_mqtt::broker::Broker;
+
+/// Disconnects the clients of each shard that a repair rebuilds. A connection could otherwise rely
+/// on a lost subscription, or skip new messages that reuse the sequence numbers of lost ones.
+pub(crate) async fn disconnect_repaired_shards(meta: Arc<Meta>, broker: Arc<Broker>) {
+    let mut maps = meta.watch();
+    let mut previous = meta.map();
+    while maps.changed().await.is_ok() {
+        let map = meta.map();
+        for (shard, rebuild) in &map.repairs.shards {
+            let known = previous.repairs.shards.get(shard);
+            if known.is_none_or(|known| known.term != rebuild.term) {
+                let clients = broker.disconnect_shard(*shard).await;
+                tracing::info!(%shard, clients, "disconnected the clients of a repaired shard");
+            }
+        }
+        previous = map;
+    }
+}

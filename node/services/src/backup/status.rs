@@ -1,0 +1,166 @@
+//! The state of the scheduled backups, for the API, the metrics and the alert.
+
+use std::time::Duration;
+
+use metrics::{describe_gauge, gauge};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use umbel_actors::ports::BoxFuture;
+use utoipa::ToSchema;
+
+use super::{rpc::GetSchedule, schedule::BackupSettings};
+use crate::{cluster::ClusterService, time::Moment};
+
+const LAST_SUCCESS: &str = "umbel_backup_last_success_timestamp_seconds";
+const MAX_AGE: &str = "umbel_backup_max_age_seconds";
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub fn describe() {
+    describe_gauge!(
+        LAST_SUCCESS,
+        "Start time of the newest complete scheduled backup that this node sees, or 0"
+    );
+    describe_gauge!(
+        MAX_AGE,
+        "The value of `backup.max_age`, or 0 without scheduled backups"
+    );
+    gauge!(LAST_SUCCESS).set(0.0);
+    gauge!(MAX_AGE).set(0.0);
+}
+
+/// The state of the scheduled backups.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct BackupStatus {
+    /// Null if no backups are scheduled.
+    pub schedule: Option<BackupSchedule>,
+    /// The newest complete backup.
+    pub last_success: Option<StoredBackup>,
+    /// Whether that backup is older than `max_age_seconds`. Without any backup, a failed attempt also counts.
+    pub overdue: bool,
+    /// The cause, while attempts fail.
+    pub error: Option<String>,
+    /// The state in words.
+    pub summary: String,
+    /// Whether the node was restored with `--drill`, and contacts no outside system.
+    pub drill: bool,
+}
+
+/// The settings in `[backup]`.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct BackupSchedule {
+    /// A directory, or `s3://BUCKET/PREFIX`.
+    pub destination: String,
+    /// Interval between backups.
+    pub every_seconds: u64,
+    /// Age at which the last backup is overdue.
+    pub max_age_seconds: u64,
+    /// Number of complete backups to keep.
+    pub keep: u64,
+    /// Whether the whole backup is encrypted.
+    pub encrypted: bool,
+}
+
+/// A backup at the destination.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StoredBackup {
+    /// The file name.
+    pub name: String,
+    /// When the backup started.
+    pub started_at: Moment,
+}
+
+/// One node's view. Views differ if each node has its own folder.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ScheduleReport {
+    schedule: BackupSchedule,
+    last: Option<StoredBackup>,
+    error: Option<String>,
+}
+
+#[derive(Default)]
+pub struct ScheduleState(Mutex<Option<ScheduleReport>>);
+
+impl ScheduleState {
+    pub(super) fn enable(&self, settings: &BackupSettings) {
+        gauge!(MAX_AGE).set(settings.max_age);
+        let schedule = BackupSchedule {
+            destination: settings.destination.to_string(),
+            every_seconds: settings.every.as_secs(),
+            max_age_seconds: settings.max_age.as_secs(),
+            keep: settings.keep as u64,
+            encrypted: settings.is_encrypted,
+        };
+        *self.0.lock() = Some(ScheduleReport {
+            schedule,
+            last: None,
+            error: None,
+        });
+    }
+
+    pub(super) fn set_last(&self, last: Option<StoredBackup>) {
+        let seconds = last.as_ref().map_or(0, |last| last.started_at.0.seconds());
+        gauge!(LAST_SUCCESS).set(Duration::from_secs(seconds));
+        let mut report = self.0.lock();
+        if let Some(report) = report.as_mut() {
+            report.last = last;
+        }
+    }
+
+    pub(super) fn set_error(&self, error: Option<String>) {
+        let mut report = self.0.lock();
+        if let Some(report) = report.as_mut() {
+            report.error = error;
+        }
+    }
+
+    pub(super) fn report(&self) -> Option<ScheduleReport> {
+        self.0.lock().clone()
+    }
+}
+
+impl ClusterService {
+    /// Merges the views of the nodes that respond.
+    pub fn backup_status(&self) -> BoxFuture<'_, BackupStatus> {
+        Box::pin(async {
+            let replies = self.call_all(GetSchedule, RPC_TIMEOUT).await;
+            let error = replies.by_node.iter().find_map(|(node, report)| {
+                Some(format!("node {node}: {}", report.as_ref()?.error.as_ref()?))
+            });
+            let reports = replies.into_values().flatten();
+            let newest =
+                reports.max_by_key(|report| report.last.as_ref().map(|last| last.started_at));
+            let (schedule, last) = newest.map(|report| (report.schedule, report.last)).unzip();
+            let last_success = last.flatten();
+
+            let since = last_success
+                .as_ref()
+                .map_or(self.0.started_at, |last| last.started_at.0);
+            let age = self.0.clock.shared().since(since).as_secs();
+            let overdue = schedule
+                .as_ref()
+                .is_some_and(|schedule| age > schedule.max_age_seconds)
+                || (last_success.is_none() && error.is_some());
+
+            let mut summary = match &last_success {
+                Some(_) if overdue => format!(
+                    "the last complete backup, from {}, is older than `backup.max_age`",
+                    since.rfc3339()
+                ),
+                Some(_) => format!("the last complete backup is from {}", since.rfc3339()),
+                None if schedule.is_some() => "no complete backup was found".to_owned(),
+                None => "no backups are scheduled".to_owned(),
+            };
+            if let Some(error) = &error {
+                summary.extend(["; ", error]);
+            }
+            BackupStatus {
+                schedule,
+                last_success,
+                overdue,
+                error,
+                summary,
+                drill: umbel_web::outbound::check().is_err(),
+            }
+        })
+    }
+}

@@ -1,0 +1,157 @@
+//! Redundancy of shards: the replica count, and the repair after a permanent loss of quorum.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use umbel_actors::ports::BoxFuture;
+use umbel_core::{
+    cluster::{Command, Loss, Release, SkipReason},
+    ids::NodeId,
+};
+use utoipa::ToSchema;
+
+use super::{ClusterService, OperatorError};
+
+/// The effect of a repair.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RepairReport {
+    /// The banned nodes. Their history, attachments on disk, undelivered sink records and dead letters are lost.
+    pub lost_nodes: Vec<u64>,
+    /// The shards that are rebuilt. All other shards keep their data.
+    pub shards: Vec<RepairedShard>,
+    /// The unavailable shards that this request does not change.
+    pub skipped: Vec<SkippedShard>,
+}
+
+/// A shard that a repair leaves out.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct SkippedShard {
+    /// The shard number.
+    pub id: u16,
+    /// Whether an earlier repair is rebuilding the shard.
+    pub in_progress: bool,
+    /// The reason, and what to do.
+    pub why: String,
+}
+
+impl SkippedShard {
+    fn new(id: u16, reason: SkipReason) -> Self {
+        let why = match reason {
+            SkipReason::InProgress => {
+                "an earlier repair is rebuilding it: see `umbel ctl shard list --trouble`"
+            },
+            SkipReason::NoReplica => {
+                "no intact replica survives: restore a backup, or repair with --allow-empty"
+            },
+            SkipReason::StoppedReplica => {
+                "a replica does not run: fix the cause that `umbel ctl node list` shows, restart that node, and repair again"
+            },
+        };
+        Self {
+            id,
+            in_progress: reason == SkipReason::InProgress,
+            why: why.to_owned(),
+        }
+    }
+}
+
+/// A shard that a repair rebuilds.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RepairedShard {
+    /// The shard number.
+    pub id: u16,
+    /// The node with the best surviving replica. Null if no replica survives.
+    pub source: Option<u64>,
+    /// The data that may be lost.
+    pub loss: RepairLoss,
+}
+
+/// The data that a rebuilt shard may lose.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum RepairLoss {
+    /// The writes that only the lost nodes had stored.
+    RecentWrites,
+    /// Any amount, because the surviving replica was still catching up.
+    Unknown,
+    /// Everything. The shard starts empty.
+    All,
+}
+
+impl ClusterService {
+    /// Bans the lost nodes, and starts to rebuild the shards that have no quorum without them.
+    pub fn repair(
+        &self,
+        lost: BTreeSet<NodeId>,
+        allow_empty: bool,
+        is_dry_run: bool,
+    ) -> BoxFuture<'_, Result<RepairReport, OperatorError>> {
+        Box::pin(async move {
+            let plan = self.0.control_plane.plan_repair(lost, allow_empty).await?;
+            let shards = plan.shards.iter().map(|(shard, rebuild)| RepairedShard {
+                id: shard.0,
+                source: (rebuild.loss != Loss::All).then_some(rebuild.source.0),
+                loss: match rebuild.loss {
+                    Loss::RecentWrites => RepairLoss::RecentWrites,
+                    Loss::Unknown => RepairLoss::Unknown,
+                    Loss::All => RepairLoss::All,
+                },
+            });
+            let report = RepairReport {
+                lost_nodes: plan.lost.iter().map(|node| node.0).collect(),
+                shards: shards.collect(),
+                skipped: plan
+                    .skipped
+                    .iter()
+                    .map(|(shard, reason)| SkippedShard::new(shard.0, *reason))
+                    .collect(),
+            };
+
+            if !is_dry_run {
+                self.0
+                    .control_plane
+                    .command(Command::Repair(Box::new(plan)))
+                    .await?;
+                tracing::warn!(lost = ?report.lost_nodes, shards = report.shards.len(), "an operator started a repair");
+            }
+            Ok(report)
+        })
+    }
+
+    /// Returns the number of repairs. Each may have undone changes that a client has seen.
+    pub fn repair_count(&self) -> u32 {
+        self.0.control_plane.map().repairs.count
+    }
+
+    /// Sets the number of replicas per shard. The replicas are added or removed in the background.
+    pub async fn set_replicas(&self, count: u8) -> Result<(), OperatorError> {
+        let oldest = self.0.control_plane.map().oldest_release();
+        if oldest < Release::V0_4 {
+            return Err(OperatorError::Conflict(format!(
+                "the cluster uses the formats of release {oldest}, and this setting needs {}: complete the upgrade",
+                Release::V0_4
+            )));
+        }
+        self.0
+            .control_plane
+            .command(Command::SetReplicas { count })
+            .await
+    }
+
+    /// Counts the Raft groups that this node waits for before it is ready. `None` while that is unknown.
+    /// `is_new` means that the node has never been ready.
+    pub async fn missing_replicas(&self, is_new: bool) -> Option<usize> {
+        let roles = self
+            .0
+            .control_plane
+            .map()
+            .nodes
+            .get(&self.0.nodes.me())?
+            .profile
+            .roles;
+        if !roles.shards && !roles.voter {
+            return Some(0);
+        }
+        self.observe_cluster().await.missing_replicas(is_new)
+    }
+}

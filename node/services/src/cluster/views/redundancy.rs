@@ -1,0 +1,281 @@
+//! Which failures the cluster tolerates now: safe stops, quorum warnings and a node's readiness.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use umbel_cluster::Role;
+use umbel_core::{
+    cluster::NodeState,
+    ids::{NodeId, ShardId},
+    placement::{REPLICAS, Target, replica_count, target},
+};
+use umbel_storage::Reachability;
+
+use super::{ClusterObservation, LAG_MAX};
+use crate::cluster::report::{NodeReport, ReplicaReport};
+
+/// The nodes that the quorum of one Raft group depends on.
+pub(super) struct Quorum {
+    shard: ShardId,
+    voters: BTreeSet<NodeId>,
+    /// The voters after a move that can complete at any moment. Otherwise empty.
+    next_voters: BTreeSet<NodeId>,
+    /// The replicas that can acknowledge a write promptly.
+    healthy: BTreeSet<NodeId>,
+}
+
+impl Quorum {
+    /// Returns whether the group lacks a voter that a running node will provide.
+    fn is_smaller_than(&self, target: &Target, down: &BTreeSet<NodeId>) -> bool {
+        let can_vote = |node: &&NodeId| self.voters.contains(node) || !down.contains(node);
+        self.voters.len() < target.replicas.iter().filter(can_vote).count()
+    }
+}
+
+impl ClusterObservation {
+    pub(super) fn quorums(&self) -> Vec<Quorum> {
+        let mut quorums = Vec::new();
+        for (&shard, row) in &self.map.shards {
+            let (voters, learners) = self
+                .members(shard)
+                .unwrap_or_else(|| (row.replicas.clone(), Vec::new()));
+            let healthy = self.replicas(shard).filter(|(node, replica)| {
+                replica.is_running()
+                    && self.is_current(replica, voters.contains(node))
+                    && !self.reports.get(node).is_some_and(NodeReport::is_full)
+            });
+            let is_due = row
+                .replicas
+                .iter()
+                .all(|node| voters.contains(node) || learners.contains(node));
+            quorums.push(Quorum {
+                shard,
+                healthy: healthy.map(|(node, _)| node).collect(),
+                next_voters: if is_due {
+                    row.voters()
+                } else {
+                    BTreeSet::new()
+                },
+                voters: voters.into_iter().collect(),
+            });
+        }
+        quorums
+    }
+
+    /// A voter reports itself as a learner while it may not vote.
+    fn is_current(&self, replica: &ReplicaReport, is_voter: bool) -> bool {
+        self.lag(replica).is_none_or(|lag| lag <= LAG_MAX)
+            && !(is_voter && replica.role == Role::Learner.as_str())
+    }
+
+    /// Explains why a node is not safe to stop. `None` if each group keeps a quorum without it.
+    pub(super) fn stop_blocker(&self, quorums: &[Quorum], node: NodeId) -> Option<String> {
+        let is_repairing = self
+            .map
+            .repairs
+            .shards
+            .values()
+            .any(|rebuild| !rebuild.is_done);
+        if is_repairing && self.map.replica_holders().any(|holder| holder == node) {
+            return Some(format!(
+                "a repair needs node {node} to restore the quorum: wait until it is complete"
+            ));
+        }
+
+        let mut groups = BTreeSet::new();
+        let mut unhealthy = BTreeSet::new();
+        for quorum in quorums {
+            for voters in [&quorum.voters, &quorum.next_voters] {
+                let mut remaining = voters & &quorum.healthy;
+                remaining.remove(&node);
+                if voters.contains(&node) && self.largest_following(&remaining) * 2 <= voters.len()
+                {
+                    groups.insert(quorum.shard);
+                    unhealthy.extend(
+                        voters
+                            .difference(&quorum.healthy)
+                            .filter(|other| **other != node)
+                            .copied(),
+                    );
+                }
+            }
+        }
+        if groups.is_empty() {
+            return None;
+        }
+
+        let advice = match unhealthy.first() {
+            Some(other) => format!("wait until node {other} is up and its replicas are healthy"),
+            None if !self.cut_links.is_empty() => {
+                "restore the links between the other nodes".to_owned()
+            },
+            None => "wait until each has three replicas, which needs three nodes".to_owned(),
+        };
+        Some(format!(
+            "{} would have no quorum without node {node}: {advice}",
+            describe_groups(&groups)
+        ))
+    }
+
+    /// Returns how many of the nodes one of them reaches, including itself.
+    fn largest_following(&self, nodes: &BTreeSet<NodeId>) -> usize {
+        let is_linked = |a: NodeId, b: NodeId| {
+            !self.cut_links.contains(&(a, b)) && !self.cut_links.contains(&(b, a))
+        };
+        let reached = |leader: &NodeId| {
+            nodes
+                .iter()
+                .filter(|node| is_linked(*leader, **node))
+                .count()
+        };
+        nodes.iter().map(reached).max().unwrap_or(0)
+    }
+
+    /// Describes the single nodes and zones whose failure ends a quorum even if all others are healthy.
+    pub(super) fn quorum_warnings(&self) -> Vec<String> {
+        // A standalone node promises no redundancy.
+        if !self.map.shards.contains_key(&ShardId::META) {
+            return Vec::new();
+        }
+        let mut fragile = BTreeSet::new();
+        let mut by_zone = BTreeMap::<&str, BTreeSet<ShardId>>::new();
+        for Quorum { shard, voters, .. } in self.quorums() {
+            if voters.len() < REPLICAS {
+                fragile.insert(shard);
+                continue;
+            }
+            let zones = voters
+                .iter()
+                .filter_map(|node| Some(self.map.nodes.get(node)?.profile.zone.as_str()));
+            for zone in zones.clone().filter(|zone| !zone.is_empty()) {
+                if zones.clone().filter(|other| *other == zone).count() * 2 >= voters.len() {
+                    by_zone.entry(zone).or_default().insert(shard);
+                }
+            }
+        }
+
+        let mut warnings = Vec::new();
+        if !fragile.is_empty() {
+            warnings.push(format!(
+                "the failure of one node ends the quorum of {}: run at least three nodes, and wait for their replicas",
+                describe_groups(&fragile)
+            ));
+        }
+        warnings.extend(by_zone.iter().map(|(zone, groups)| {
+            format!("the failure of zone `{zone}` ends the quorum of {}: spread the nodes evenly over three zones", describe_groups(groups))
+        }));
+        let wanted = replica_count(&self.map);
+        let holders = self
+            .map
+            .members()
+            .filter(|(_, node)| node.profile.roles.shards)
+            .count();
+        if wanted > REPLICAS && holders < wanted {
+            warnings.push(format!(
+                "{wanted} replicas are configured, but only {holders} nodes hold shards: add nodes"
+            ));
+        }
+        let voters = self
+            .map
+            .members()
+            .filter(|(_, node)| node.profile.roles.voter)
+            .count();
+        if wanted > REPLICAS && holders >= wanted && voters < wanted {
+            warnings.push(format!("{wanted} replicas are configured, but only {voters} nodes have the role `voter`: add voters"));
+        }
+        warnings
+    }
+
+    /// Counts the groups that this node waits for before it is ready. `None` while that is unknown.
+    ///
+    /// The assignments change a few at a time, so a new node also waits for its target placement.
+    pub(crate) fn missing_replicas(&self, is_new: bool) -> Option<usize> {
+        if !self.is_complete() {
+            return None;
+        }
+        let me = self
+            .map
+            .nodes
+            .get(&self.me)
+            .filter(|node| node.state != NodeState::Joining)?;
+        let down: BTreeSet<_> = self
+            .map
+            .members()
+            .map(|(id, _)| id)
+            .filter(|id| !self.reports.contains_key(id))
+            .collect();
+        // Only the meta leader knows whether it has begun to replace the nodes that are down.
+        let mut targets = vec![target(&self.map, &down, &BTreeSet::new())];
+        targets.extend(
+            self.map
+                .settings
+                .replace_after
+                .map(|_| target(&self.map, &down, &down)),
+        );
+        // Other nodes can take over some replicas of the node that this one replaces.
+        let is_predecessor = |node: &NodeId| {
+            self.map
+                .departures
+                .get(node)
+                .is_some_and(|departure| departure.at <= me.admitted_at)
+        };
+
+        let is_missing = |quorum: &&Quorum| {
+            let planned = || targets.iter().filter_map(|all| all.get(&quorum.shard));
+            let is_rebuilding = quorum.voters.iter().any(is_predecessor)
+                || planned().all(|target| quorum.is_smaller_than(target, &down));
+            let has_owner = self.owner(quorum.shard).is_some();
+            let is_quorum = |count: usize| count * 2 > quorum.voters.len();
+            let is_electing =
+                !has_owner && is_quorum(quorum.voters.intersection(&quorum.healthy).count());
+            if quorum.voters.contains(&self.me) {
+                let local = self
+                    .replicas(quorum.shard)
+                    .find(|(node, _)| *node == self.me);
+                // Another replica serves a shard that is damaged here.
+                let is_behind = local.is_none_or(|(_, replica)| {
+                    replica.is_running() && !self.is_current(replica, true)
+                });
+                // The lag is unknown without an owner.
+                return is_behind || is_electing || (is_new && has_owner && is_rebuilding);
+            }
+
+            // A shard that only a repair can revive must not block the node permanently.
+            let can_return = |node: &&NodeId| down.contains(node) || quorum.healthy.contains(node);
+            let can_move = has_owner
+                || self.map.repairs.pending(quorum.shard).is_some()
+                || is_quorum(quorum.voters.iter().filter(can_return).count());
+            let is_target = planned().all(|target| target.replicas.contains(&self.me));
+            is_new && can_move && (is_target || is_rebuilding)
+        };
+        Some(self.quorums().iter().filter(is_missing).count())
+    }
+
+    /// Returns whether the meta leader has reported, and each node with replicas unless it is down.
+    /// Just after a start, the links to running nodes are not up yet.
+    fn is_complete(&self) -> bool {
+        let may_run = |node: NodeId| {
+            self.peers
+                .iter()
+                .any(|peer| peer.node == node && peer.reach != Reachability::Gone)
+        };
+        self.owner(ShardId::META).is_some()
+            && self
+                .map
+                .replica_holders()
+                .all(|node| self.reports.contains_key(&node) || !may_run(node))
+    }
+}
+
+fn describe_groups(groups: &BTreeSet<ShardId>) -> String {
+    let has_meta = groups.contains(&ShardId::META);
+    let shards = match groups.len() - usize::from(has_meta) {
+        0 => return "the meta group".to_owned(),
+        1 => "1 shard".to_owned(),
+        count => format!("{count} shards"),
+    };
+    if has_meta {
+        format!("{shards} and the meta group")
+    } else {
+        shards
+    }
+}

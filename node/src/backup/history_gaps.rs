@@ -1,0 +1,120 @@
+//! Records the history that a restore cannot bring back, so that queries report it in `lost_nodes`.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use serde_json::json;
+use umbel_actors::KvStore;
+use umbel_core::{
+    ids::{NodeId, ShardId},
+    time::Timestamp,
+};
+use umbel_services::{
+    backup::format::{HistoryOrigin, Omission},
+    history::RestoreGap,
+};
+use umbel_storage::Ledger;
+
+use super::{archive::Archive, command::commit};
+
+/// Adds to the gaps of earlier restores, and returns a line for the summary. `archive` has been read
+/// to its end.
+pub(super) async fn record(
+    ledger: &Arc<dyn Ledger>,
+    archive: &Archive,
+    history: &umbel_history::Config,
+    now: Timestamp,
+) -> Result<String> {
+    let shard = ShardId::for_key(RestoreGap::KEY, ledger.shards());
+    let mut gaps = find(archive, shard, now);
+    let retention = history
+        .keep_hourly
+        .max(history.keep_raw)
+        .max(history.keep_events);
+    let writes = KvStore::update_offline(ledger.as_ref(), RestoreGap::KEY, |earlier| {
+        gaps.extend(RestoreGap::parse_list(earlier.as_deref()));
+        gaps.retain(|gap| gap.from < gap.to && now.since(gap.to) < retention);
+        json!(gaps).to_string()
+    })?;
+    commit(ledger, shard, writes.into()).await?;
+
+    if gaps.is_empty() {
+        return Ok("\nThe history since the backup is missing. Queries do not report this for a backup of release 0.3.".to_owned());
+    }
+    let start = gaps.iter().map(|gap| gap.from).min();
+    let range = match start.filter(|start| start.millis() > 0) {
+        Some(start) => format!("between {} and now", start.rfc3339()),
+        None => "before now".to_owned(),
+    };
+    Ok(format!(
+        "\nThe history {range} can be incomplete. Queries of that time list the former nodes in `lost_nodes`. \
+         Samples with an older timestamp that arrived in that time can be missing too."
+    ))
+}
+
+/// `list_shard` stores the gaps of earlier restores.
+fn find(archive: &Archive, list_shard: ShardId, now: Timestamp) -> Vec<RestoreGap> {
+    let manifest = &archive.manifest;
+    let mut origins = manifest.histories.clone();
+    if origins.is_empty() {
+        // A backup of release 0.3 with history names only the archives of lost nodes.
+        origins.extend(archive.owners.iter().map(|&node| HistoryOrigin {
+            node,
+            is_lost: !manifest.history_archives.is_empty(),
+            ..HistoryOrigin::default()
+        }));
+    }
+
+    let gaps = origins.into_iter().map(|origin| {
+        let is_complete = manifest.extras.history
+            && !origin.is_lost
+            && !archive.omitted_shards.contains(&list_shard.0)
+            && !archive
+                .omitted_files
+                .contains(&Omission::Files(origin.node))
+            && archive.damaged.iter().all(|(node, _)| *node != origin.node);
+        RestoreGap {
+            node: NodeId(origin.node),
+            from: Timestamp::from_millis(if is_complete { manifest.created_at } else { 0 }),
+            to: origin.removed_at.map_or(now, Timestamp::from_millis),
+        }
+    });
+    // Exports from a complete backup of an earlier release keep their result.
+    gaps.filter(|gap| !manifest.histories.is_empty() || gap.from.millis() == 0)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use umbel_services::backup::format::Frame;
+
+    use super::*;
+
+    #[test]
+    fn a_gap_starts_at_the_backup_only_if_the_backup_has_the_whole_history() {
+        let manifest = json!({
+            "shards": 1, "created_at": 50, "release": "0.4.0",
+            "extras": {"history": true, "media": false},
+            "histories": [
+                {"node": 1, "is_lost": false},
+                {"node": 2, "is_lost": true, "removed_at": 20},
+                {"node": 3, "is_lost": false},
+                {"node": 4, "is_lost": false},
+            ],
+        });
+        let frame = Frame::Manifest(serde_json::from_str(&manifest.to_string()).unwrap());
+        let file = Cursor::new([b"UMBB\x05".to_vec(), frame.encode()].concat());
+        let mut archive: Archive = Archive::new(Box::new(file) as _, None).unwrap();
+        archive.omitted_files.push(Omission::Files(3));
+        archive.damaged.push((4, String::new()));
+
+        let gaps = find(&archive, ShardId(0), Timestamp::from_millis(90));
+        let ranges: Vec<_> = gaps
+            .iter()
+            .map(|gap| gap.from.millis()..gap.to.millis())
+            .collect();
+        assert_eq!(ranges, [50..90, 0..20, 0..90, 0..90]);
+    }
+}

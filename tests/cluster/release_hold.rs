@@ -1,0 +1,97 @@
+//! `cluster.hold_release`: an upgrade that stays reversible.
+
+use std::{env, fs, path::PathBuf};
+
+use serde_json::json;
+use umbel_tests::{Cluster, ClusterOptions, Member, eventually, program};
+
+use super::removal::report;
+
+const HOLD: &str = "hold_release = '0.3'\n";
+
+fn set_hold(node: &Member, is_held: bool) {
+    let config = fs::read_to_string(node.config()).unwrap().replace(HOLD, "");
+    let section = format!("[cluster]\n{}", if is_held { HOLD } else { "" });
+    fs::write(node.config(), config.replace("[cluster]\n", &section)).unwrap();
+}
+
+fn restart(node: &mut Member, is_held: bool) {
+    assert_eq!(node.terminate(), Some(0));
+    set_hold(node, is_held);
+    node.start();
+}
+
+/// Calls `prepare` before each node's first command.
+fn form(nodes: usize, prepare: impl Fn(&mut Member)) -> Cluster {
+    let mut cluster = Cluster::without_nodes(ClusterOptions {
+        shards: 3,
+        ..ClusterOptions::default()
+    });
+    for n in 0..nodes {
+        cluster.prepare();
+        prepare(cluster.node_mut(n));
+        if n == 0 {
+            let node = cluster.node(0);
+            node.umbel(&["cluster", "init", "--config", &node.config()]);
+        } else {
+            cluster.join(n, &cluster.token());
+        }
+        cluster.node_mut(n).start();
+    }
+    cluster.wait_until_stable();
+    cluster
+}
+
+/// Waits until the cluster shows the hold, and rejects or accepts a resource that needs this release.
+fn wait_for_hold(node: &Member, is_held: bool) {
+    let spec = json!({"spec": {"sql": "SELECT * FROM 'a'", "any_device": true, "actions": [{"type": "republish", "topic": "b"}]}}).to_string();
+    eventually(format!("the hold is {is_held}"), || {
+        let headers = [("content-type", "application/json")];
+        let status = node
+            .http("PUT", "/api/v1/rules/new", &headers, spec.as_bytes())
+            .ok()?
+            .status;
+        let shown = node.get("/api/v1/cluster")?["held_release"] == "0.3.0";
+        (shown == is_held && if is_held { status == 409 } else { status < 300 }).then_some(())
+    });
+}
+
+#[test]
+fn a_hold_keeps_new_formats_off_and_cannot_return_after_its_release() {
+    let mut cluster = form(1, |node| set_hold(node, true));
+    let node = cluster.node_mut(0);
+    wait_for_hold(node, true);
+    restart(node, false);
+    wait_for_hold(node, false);
+
+    restart(node, true);
+    eventually("the node ignores the key", || {
+        node.log().contains("already final").then_some(())
+    });
+    wait_for_hold(node, false);
+}
+
+#[test]
+#[ignore = "system: needs a binary of the previous release in UMBEL_PREVIOUS"]
+fn a_held_cluster_rolls_back_to_the_previous_release() {
+    let previous = PathBuf::from(env::var_os("UMBEL_PREVIOUS").unwrap());
+    let mut cluster = form(3, |node| node.set_program(&previous));
+    let mut writes = 0;
+    for (binary, is_held) in [(program("umbel"), true), (previous, false)] {
+        for n in cluster.indices() {
+            cluster.node_mut(n).set_program(&binary);
+            restart(cluster.node_mut(n), is_held);
+            cluster.wait_until_stable();
+            writes += 1;
+            report(cluster.node(n), "oven", 20, writes);
+            cluster
+                .node(n)
+                .update_with_retry("oven", &json!({ format!("write{writes}"): true }));
+        }
+        if is_held {
+            wait_for_hold(cluster.node(0), true);
+        }
+    }
+    let shadow = cluster.node(0).shadow("oven");
+    assert_eq!(shadow["desired"].as_object().unwrap().len(), writes);
+}
