@@ -4,7 +4,10 @@
 use std::{env, os::unix::process::CommandExt as _, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result};
-use tokio::time::sleep;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::sleep,
+};
 use umbel_http::WaitingFor;
 
 use crate::{
@@ -22,6 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn wait(config: &Config, file: &Path) -> Result<()> {
     telemetry::start_log(&config.log)?;
     let mut shutdown = ShutdownSignals::register(Parent::default())?;
+    // Without a handler, `systemctl reload` would end the process.
+    let _hangup = signal(SignalKind::hangup())?;
+    // Linux no longer reports this path after an upgrade has replaced the file.
+    let program = env::current_exe()?;
+
     let metrics = telemetry::start_metrics()?;
     let why = format!("it is in maintenance mode while {} exists", file.display());
     tracing::warn!(why, "the node does not start yet");
@@ -40,8 +48,6 @@ pub(crate) async fn wait(config: &Config, file: &Path) -> Result<()> {
     }
 
     servers.stop().await;
-    let error = Command::new(env::current_exe()?)
-        .args(env::args_os().skip(1))
-        .exec();
+    let error = Command::new(program).args(env::args_os().skip(1)).exec();
     Err(error).context("cannot restart after the maintenance")
 }

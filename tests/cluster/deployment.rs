@@ -394,3 +394,17 @@ fn the_compose_configuration_forms_a_cluster_that_devices_reach_through_haproxy(
     );
     assert_eq!(shadow.unwrap().json()["reported"], json!({ "open": true }));
 }
+
+#[test]
+#[ignore = "system: needs Helm"]
+fn the_chart_rejects_a_bare_pod_number_and_omits_null_backup_keys() {
+    let error = outcome(&mut helm("template", "maintenance=1"), "").error;
+    assert!(error.contains("must be a list"), "{error}");
+
+    let manifests = outcome(
+        &mut helm("template", "backup.folder=/b,backup.keep=null"),
+        "",
+    )
+    .out;
+    assert!(manifests.contains("folder = ") && !manifests.contains("keep = "));
+}

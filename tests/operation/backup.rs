@@ -252,3 +252,23 @@ fn a_drill_contacts_no_sink_channel_bucket_or_seed() {
     outside.set_nonblocking(true).unwrap();
     assert!(outside.accept().is_err());
 }
+
+#[test]
+fn overlapping_backups_do_not_share_a_draft() {
+    let node = ConfiguredNode::start(CONFIG, |_| {});
+    let path = |name: &str| node.folder().join(name).display().to_string();
+    let save = |name: &str| umbel(&["backup", "--server", &node.server(), "--out", &path(name)]);
+    let running = File::create(path("umbel.full.draft")).unwrap();
+    running.lock().unwrap();
+    running.set_len(1 << 20).unwrap();
+
+    let error = save("umbel.full").error;
+    assert!(error.contains("another backup"), "{error}");
+    assert_eq!(save("umbel.small").code, Some(0));
+    assert_eq!(running.metadata().unwrap().len(), 1 << 20);
+
+    // The draft of an interrupted backup is replaced.
+    running.unlock().unwrap();
+    assert_eq!(save("umbel.full").code, Some(0));
+    succeed(&["backup", "--verify", &path("umbel.full")]);
+}

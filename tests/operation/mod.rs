@@ -32,6 +32,7 @@ mod history_local;
 mod identity;
 mod keys;
 mod lists;
+mod maintenance;
 mod management;
 mod metric_aliases;
 mod notifications;

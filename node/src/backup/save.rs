@@ -2,7 +2,7 @@
 //! when it is complete.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io::{self, BufWriter, Cursor, IsTerminal as _, Read, Write as _},
     os::{fd::AsFd as _, unix::fs::OpenOptionsExt as _},
     path::Path,
@@ -22,16 +22,24 @@ use crate::cli::BackupArgs;
 /// Returns a summary for the user.
 pub(super) async fn to_file(args: &BackupArgs, out: &Path) -> Result<String> {
     ensure!(!out.exists(), "{} exists already", out.display());
-    let draft = out.with_extension("draft");
+    let draft = out.with_added_extension("draft");
     let shown = || draft.display().to_string();
     // The file holds all device data, so only its owner may read it.
     let file = File::options()
         .write(true)
         .create(true)
-        .truncate(true)
+        .truncate(false)
         .mode(0o600)
         .open(&draft)
         .with_context(shown)?;
+    // Other errors are ignored, because some network shares have no locks.
+    let is_in_use = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    ensure!(
+        !is_in_use && !out.exists(),
+        "another backup is writing {}: wait for it, or choose another name",
+        out.display()
+    );
+    file.set_len(0).with_context(shown)?;
 
     let saved = download(args, file.try_clone()?, shown())
         .await

@@ -166,6 +166,17 @@ fn bucket(backup: Backup) -> Result<Option<Bucket>, ConfigError> {
         let why = "must be a relative path of letters, digits and `/-_.=`";
         return Err(invalid_value("backup.s3_prefix", why));
     }
+    let secret_key = "backup.s3_secret_key_file";
+    if let Some(path) = &backup.s3_secret_key_file
+        && events::read(secret_key, path)?.trim().contains('\n')
+    {
+        let why = format!(
+            "{} has several lines: keep only the secret access key",
+            path.display()
+        );
+        return Err(invalid_value(secret_key, why));
+    }
+
     let keys = events::Media {
         s3_endpoint: backup.s3_endpoint,
         s3_bucket: backup.s3_bucket,
@@ -188,6 +199,18 @@ fn bucket(backup: Backup) -> Result<Option<Bucket>, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_downloaded_credentials_file_is_not_a_secret_key() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "Access key ID,Secret access key\r\nid,secret\r\n").unwrap();
+        let backup = Backup {
+            s3_secret_key_file: Some(file.path().into()),
+            ..Backup::default()
+        };
+        let error = bucket(backup).unwrap_err().to_string();
+        assert!(error.contains("several lines"), "{error}");
+    }
 
     #[test]
     fn a_schedule_that_cannot_work_is_rejected() {

@@ -49,7 +49,9 @@ identity = "password"
 
 [backup]
 {{- range $key, $value := . }}
+{{- if not (kindIs "invalid" $value) }}
 {{ $key }} = {{ toJson $value }}
+{{- end }}
 {{- end }}
 {{- end }}
 

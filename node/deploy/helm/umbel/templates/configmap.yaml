@@ -11,6 +11,9 @@ data:
   umbel.toml: |
     {{- include "umbel.config" . | nindent 4 }}
     expected_nodes = {{ int .Values.replicas }}
+  {{- if not (has (kindOf .Values.maintenance) (list "slice" "invalid")) }}
+  {{- fail (printf "maintenance must be a list, not %v: use --set 'maintenance={0,1}' or --set-json 'maintenance=[]'" .Values.maintenance) }}
+  {{- end }}
   {{- range .Values.maintenance }}
   {{- if not (has (toString .) (toStrings (until (int $.Values.replicas)))) }}
   {{- fail (printf "maintenance must list pod numbers below replicas, not %q" (toString .)) }}
