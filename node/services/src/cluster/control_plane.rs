@@ -93,6 +93,7 @@ enum CommandContext {
     Remove(NodeId),
     Prefer(ShardId, NodeId),
     RotateGossipKey,
+    Repair,
     Other,
 }
 
@@ -109,6 +110,7 @@ impl CommandContext {
                 node: Some(node),
             } => Self::Prefer(*shard, *node),
             Command::RotateGossipKey { .. } => Self::RotateGossipKey,
+            Command::Repair(_) => Self::Repair,
             _ => Self::Other,
         }
     }
@@ -139,6 +141,10 @@ impl CommandContext {
                 "the gossip key is being rotated already: that takes 20 seconds, and continues in the background"
                     .to_owned(),
             ),
+            (Self::Repair, MetaError::Rejected(ClusterCommandError::Invalid { .. })) => OperatorError::Conflict(
+                "this request changed nothing, because another repair or a node change overlapped with it: run the repair again"
+                    .to_owned(),
+            ),
             _ => denied(error),
         }
     }
@@ -165,5 +171,19 @@ fn denied(error: MetaError) -> OperatorError {
             tracing::warn!(%why, "cannot commit a cluster change");
             OperatorError::Internal(why)
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_overlapping_repair_says_what_to_do() {
+        let stale = ClusterCommandError::Invalid {
+            what: "a repair plan".into(),
+        };
+        let error = CommandContext::Repair.denied(MetaError::Rejected(stale));
+        assert!(error.to_string().ends_with("run the repair again"));
     }
 }

@@ -240,10 +240,15 @@ impl ClusterService {
         draining: bool,
     ) -> BoxFuture<'_, Result<(), OperatorError>> {
         let node = NodeId(node);
-        self.0.control_plane.command(if draining {
-            Command::Drain { node }
-        } else {
-            Command::Undrain { node }
+        if !draining {
+            return self.0.control_plane.command(Command::Undrain { node });
+        }
+        Box::pin(async move {
+            let has_cuts = !self.0.control_plane.links().cuts.is_empty();
+            if has_cuts && let Some(why) = self.observe_cluster().await.drain_blocker(node) {
+                return Err(OperatorError::Conflict(why));
+            }
+            self.0.control_plane.command(Command::Drain { node }).await
         })
     }
 

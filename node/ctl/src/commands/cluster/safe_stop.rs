@@ -34,7 +34,8 @@ pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOut
         let list = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
         let nodes = || items(&list, "items");
         let Some(why) = nodes().find(|one| one["id"] == node).and_then(blocker) else {
-            return Ok(stderr_output(format!("{drained}: stop it, {choices}\n")));
+            let advice = stop_advice(&list, node);
+            return Ok(stderr_output(format!("{drained}{advice} {choices}\n")));
         };
         let detail = format!("{drained}, but do not stop it: {why}");
 
@@ -61,6 +62,34 @@ pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOut
     }
 }
 
+/// The check covers one stop, and another drained node may be about to stop too.
+fn stop_advice(list: &Value, node: u64) -> String {
+    let is_other_drained = items(list, "items")
+        .any(|one| one["id"] != node && one["draining"] == true && one["state"] != "down");
+    if is_other_drained {
+        format!(
+            "\nwarning: another node is drained too, and stopping both can end a quorum. Run \
+             `umbel ctl node safe-to-stop {node}` right before the stop. You can also run"
+        )
+    } else {
+        ": stop it,".to_owned()
+    }
+}
+
 pub(super) fn blocker(node: &Value) -> Option<&str> {
     node.get("stop_blocked")?.as_str()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::stop_advice;
+
+    #[test]
+    fn a_second_drain_warns_about_stopping_both_nodes() {
+        let list = json!({ "items": [{ "id": 2, "draining": true, "state": "drained" }] });
+        assert!(stop_advice(&list, 2).contains("stop it"));
+        assert!(stop_advice(&list, 3).contains("stopping both can end a quorum"));
+    }
 }

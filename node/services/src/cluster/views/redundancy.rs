@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use umbel_cluster::Role;
 use umbel_core::{
-    cluster::NodeState,
+    cluster::{Node, NodeState},
     ids::{NodeId, ShardId},
     placement::{REPLICAS, Target, replica_count, target},
 };
@@ -114,6 +114,29 @@ impl ClusterObservation {
             "{} would have no quorum without node {node}: {advice}",
             describe_groups(&groups)
         ))
+    }
+
+    /// Explains why a drain would move groups to owners that are cut from each other.
+    pub(crate) fn drain_blocker(&self, node: NodeId) -> Option<String> {
+        let is_connected = |nodes: &BTreeSet<NodeId>| self.largest_following(nodes) == nodes.len();
+        let mut groups = BTreeSet::new();
+        for (&shard, row) in &self.map.shards {
+            let mut candidates = row.voters();
+            candidates.retain(|id| self.map.nodes.get(id).is_some_and(Node::is_active));
+            let was_connected = is_connected(&candidates);
+            candidates.remove(&node);
+            if was_connected && !is_connected(&candidates) {
+                groups.insert(shard);
+            }
+        }
+
+        (!groups.is_empty()).then(|| {
+            format!(
+                "cannot drain node {node}, because only it reaches all replicas of {}: first restore the cut link \
+                 that `umbel ctl node list` shows, or drain one of its ends",
+                describe_groups(&groups)
+            )
+        })
     }
 
     /// Returns how many of the nodes one of them reaches, including itself.

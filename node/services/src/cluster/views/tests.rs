@@ -378,3 +378,17 @@ fn a_restarted_survivor_does_not_wait_for_a_node_that_is_down() {
     let observation = Fixture::healthy().without(3, Reachability::Gone).world();
     assert_eq!(observation.missing_replicas(true), Some(0));
 }
+
+#[test]
+fn the_only_node_that_reaches_both_ends_of_a_cut_link_cannot_be_drained() {
+    let blocked = |scene: &Fixture| {
+        let mut observation = scene.world();
+        observation.cut_links.push((NodeId(2), NodeId(3)));
+        [1, 2, 3].map(|node| observation.drain_blocker(NodeId(node)).is_some())
+    };
+    let mut scene = Fixture::healthy();
+    assert_eq!(blocked(&scene), [true, false, false]);
+
+    scene.map.nodes.get_mut(&NodeId(3)).unwrap().state = Stage::Drained;
+    assert_eq!(blocked(&scene), [false; 3]);
+}
