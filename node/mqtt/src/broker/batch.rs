@@ -9,6 +9,7 @@ use super::{
     common::Common,
     delivery::Delivery,
     mailbox::{EnqueueResult, Mailbox},
+    origin::Origin,
     retry::RetryPolicy,
     rows,
     ticket::{Outcome, Pending, start},
@@ -56,6 +57,7 @@ pub(crate) struct Batch {
     /// `None` during shutdown.
     queues: Option<Arc<dyn Queues>>,
     patience: RetryPolicy,
+    origin: Option<Origin>,
     groups: Vec<Group>,
     proposed: Vec<(ShardId, Pending)>,
 }
@@ -65,9 +67,16 @@ impl Batch {
         Self {
             queues,
             patience,
+            origin: None,
             groups: Vec::new(),
             proposed: Vec::new(),
         }
+    }
+
+    /// Stores the message's origin in its rows.
+    pub(crate) const fn with_origin(mut self, origin: Option<Origin>) -> Self {
+        self.origin = origin;
+        self
     }
 
     /// Offers a message to a session and collects its row, if it needs one. The caller handles a
@@ -119,7 +128,7 @@ impl Batch {
 
     fn add(&mut self, mailbox: &Arc<Mailbox>, (sequence, cost): (u64, usize), delivery: Delivery) {
         let (shard, term) = (mailbox.shard(), mailbox.term());
-        let row = rows::encode_queued(&delivery);
+        let row = rows::encode_queued(&delivery, self.origin);
         let bytes = row.len();
         let write = Write::put(
             Table::Queue,

@@ -34,6 +34,7 @@ mod freshness;
 pub(crate) mod lifetime;
 mod mailbox;
 pub mod metrics;
+mod origin;
 mod outbound;
 mod outbox;
 mod overload;

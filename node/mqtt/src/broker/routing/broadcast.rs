@@ -15,6 +15,7 @@ use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::yield_now};
 use umbel_core::{
+    cluster::Release,
     ids::{ClientId, ShardId},
     message::{Message, Qos},
     quota::TRUSTED_PUBLISHER,
@@ -25,6 +26,7 @@ use super::{Routing, router::Receiver};
 use crate::broker::{
     delivery::cost,
     metrics::{self, DropReason},
+    origin::Origin,
     retry::RetryPolicy,
     ticket::{Completer, Outcome, Pending, Ticket},
 };
@@ -152,6 +154,7 @@ struct DeferredFanOut {
     routing: Arc<Routing>,
     message: Arc<Message>,
     policy: RetryPolicy,
+    origin: Option<Origin>,
     is_broadcast: bool,
 }
 
@@ -162,7 +165,15 @@ impl Routing {
         message: &Arc<Message>,
         receivers: Vec<Receiver>,
         policy: RetryPolicy,
+        origin: Origin,
     ) -> Enqueued {
+        let stores_origin = !self.common.is_standalone()
+            && receivers
+                .iter()
+                .any(|receiver| needs_row(message, receiver))
+            && self.common.nodes.oldest_release() >= Release::V0_4;
+        let origin = stores_origin.then_some(origin);
+
         let is_broadcast = is_broadcast(message, &receivers);
         if is_broadcast || !receivers.is_empty() && self.broadcasts.blocks(message) {
             let fan_out = DeferredFanOut {
@@ -174,11 +185,12 @@ impl Routing {
                 } else {
                     policy
                 },
+                origin,
                 is_broadcast,
             };
             return fan_out.start(receivers);
         }
-        let mut batch = self.batch(policy);
+        let mut batch = self.batch(policy).with_origin(origin);
         for receiver in receivers {
             self.enqueue_for(message, receiver, &mut batch);
         }
@@ -271,7 +283,7 @@ impl DeferredFanOut {
 
     /// Fails if a session has moved since the lookup, so that its next owner gets the message.
     fn enqueue(&self, receivers: impl Iterator<Item = Receiver>) -> Pending {
-        let mut batch = self.routing.batch(self.policy);
+        let mut batch = self.routing.batch(self.policy).with_origin(self.origin);
         let mut outcome = Outcome::Done;
         for receiver in receivers {
             let home = needs_row(&self.message, &receiver).then(|| Arc::clone(&receiver.mailbox));

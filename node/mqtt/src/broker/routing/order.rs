@@ -25,7 +25,10 @@ use super::{
     router::Receiver,
     routes::Envelope,
 };
-use crate::broker::ticket::{Outcome, Pending};
+use crate::broker::{
+    origin::Origin,
+    ticket::{Outcome, Pending},
+};
 
 /// Time for which a message keeps its place. Exceeds the longest backoff of a session.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -92,12 +95,13 @@ impl Routing {
             patience,
             ..
         } = envelope;
+        let origin = Origin::new(message, gateway, *id);
         let Some(client) = message
             .publisher
             .as_ref()
             .filter(|_| id.is_retried_by_session())
         else {
-            return self.enqueue_all(message, receivers, *patience);
+            return self.enqueue_all(message, receivers, *patience, origin);
         };
         let source = || (gateway, client.clone(), message.epoch);
         let shard_of =
@@ -111,7 +115,7 @@ impl Routing {
                 shard_of(receiver).is_none_or(|shard| !blocked.contains(&shard))
             });
         }
-        let mut enqueued = self.enqueue_all(message, receivers, *patience);
+        let mut enqueued = self.enqueue_all(message, receivers, *patience, origin);
         let rejection = |shard| (shard, Pending::Ready(Outcome::QuotaExceeded));
         enqueued.rows.extend(blocked.into_iter().map(rejection));
 

@@ -19,6 +19,7 @@ use crate::broker::{
     fleet::SessionLookup,
     mailbox::{Inbound, Mailbox},
     metrics::{self, DropReason},
+    origin::InheritedRows,
     outbound::Outbound,
     rows,
 };
@@ -55,6 +56,7 @@ struct Queue {
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
     rows: BTreeMap<ClientId, Queue>,
+    inherited: InheritedRows,
     unreadable: usize,
     /// The table could be read to its end.
     pub(crate) is_whole: bool,
@@ -116,6 +118,7 @@ impl Sessions {
         found: &mut Recovered,
     ) {
         found.unreadable += queues.unreadable;
+        self.routing.inherit_rows(shard, queues.inherited);
         let floor = self.homes.floor(shard);
         let window = usize::from(self.common.config.inflight_max);
         let mut members = Vec::new();
@@ -191,7 +194,11 @@ impl Sessions {
             };
             highest = highest.max(sequence);
             // An undecodable row still reserves its sequence number.
-            let row = rows::decode_queued(sequence, value);
+            let row = rows::decode_queued_with_origin(sequence, value);
+            if let Ok((_, Some(origin))) = &row {
+                queues.inherited.insert(*origin, &client);
+            }
+            let row = row.map(|(delivery, _)| delivery);
             let size = row.as_ref().map_or(value.len(), |row| cost(&row.message));
             let queue: &mut Queue = rows.entry(client).or_default();
             queue.rows.push((sequence, size));

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
-use umbel_core::message::{Message, Qos};
-use umbel_storage::{ProposeError, Reachability};
+use umbel_core::{
+    ids::ShardId,
+    message::{Message, Qos},
+};
+use umbel_storage::{Ledger as _, ProposeError, Reachability};
 
 use super::{
     fixture::{Client, Fixture, V3, V5, connect_as},
@@ -101,6 +104,30 @@ async fn an_unreachable_shard_does_not_multiply_a_message() {
     });
     assert_eq!(result, Ok(()));
     expect_only(&["1", "2"], &mut readers).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_owner_does_not_queue_a_message_that_the_killed_one_committed() {
+    let mut net = TestCluster::new(3).await;
+    let name = net.name_at(2, "stored");
+    let mut killed_reader = net.connect(2, durable(&name)).await;
+    subscribe(&mut killed_reader, "orders", Qos::AtLeastOnce).await;
+    net.converged().await;
+    let mut writer = net.connect(1, connect_as("writer", V3)).await;
+
+    let shard = ShardId::for_key(&name, net.ledger.shards());
+    let term = net.owner(shard).term;
+    net.stall(shard, term);
+    writer.publish("orders", "1", Qos::AtLeastOnce);
+    eventually("the row is proposed", || net.stalled(shard, term) > 0).await;
+    net.break_link(1, 2, Reachability::Unreachable);
+    net.resume(shard, term).await;
+    retry_for(1, &mut writer).await;
+    net.kill(2, 3);
+
+    writer.publish("orders", "2", Qos::AtLeastOnce);
+    expect_acks(2, &mut writer).await;
+    expect_only(&["1", "2"], &mut [net.connect(3, durable(&name)).await]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ use umbel_actors::tasks::{Next, Task};
 use umbel_core::ids::{ShardId, Term};
 
 use super::{Routing, local::Route};
-use crate::broker::peers::routes::Dest;
+use crate::broker::{origin::InheritedRows, peers::routes::Dest};
 
 /// Filters that are copied under one lock.
 const SLICE: usize = 512;
@@ -35,6 +35,11 @@ impl Routing {
             .on(Arc::clone(&self.routes.sweep_trigger))
             .spawn_fn(sweep)
             .detach();
+    }
+
+    /// Keeps a retry from queuing these rows of a loaded shard again.
+    pub(crate) fn inherit_rows(&self, shard: ShardId, rows: InheritedRows) {
+        self.routes.recent.inherit(shard, rows);
     }
 
     /// Records that all durable sessions of a shard are loaded in this term.

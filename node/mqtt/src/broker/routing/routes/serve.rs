@@ -15,6 +15,7 @@ use super::{
     lanes::Envelope,
 };
 use crate::broker::{
+    origin::Origin,
     peers::routes::{Deliver, DeliveryOutcome, Dest, OwnTopicScope, RouteResponse},
     resend::source_of,
     retry::RetryPolicy,
@@ -267,10 +268,17 @@ impl Routing {
             keys.any(|key| self.routes.recent.contains(Dest::Shard(shard), &key))
         };
         if message.qos > Qos::AtMostOnce {
-            receivers.retain(|one| {
-                !one.mailbox.is_durable()
-                    || needs_row(message, one)
-                    || !is_retry(one.mailbox.shard())
+            let origin = Origin::new(message, from, envelope.id);
+            receivers.retain(|receiver| {
+                let mailbox = &receiver.mailbox;
+                if needs_row(message, receiver) {
+                    !self
+                        .routes
+                        .recent
+                        .is_inherited(mailbox.shard(), origin, mailbox.client())
+                } else {
+                    !mailbox.is_durable() || !is_retry(mailbox.shard())
+                }
             });
         }
         (matched, self.enqueue_in_order(from, envelope, receivers))
