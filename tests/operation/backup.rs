@@ -211,8 +211,10 @@ fn a_drill_contacts_no_sink_channel_bucket_or_seed() {
     let outside = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = outside.local_addr().unwrap();
     let config = node.folder().join("umbel.toml").display().to_string();
+    let secret = node.folder().join("secret").display().to_string();
+    fs::write(&secret, "secret").unwrap();
     let s3 = format!(
-        "s3_endpoint = 'http://{at}'\ns3_bucket = 'b'\ns3_access_key = 'a'\ns3_secret_key_file = '{config}'"
+        "s3_endpoint = 'http://{at}'\ns3_bucket = 'b'\ns3_access_key = 'a'\ns3_secret_key_file = '{secret}'"
     );
     let production = format!(
         "bind = '127.0.0.1:0'\nseeds = ['{at}']\n[history]\narchive = true\n[media]\n{s3}\n[backup]\n{s3}\n"
