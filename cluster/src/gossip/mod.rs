@@ -1,7 +1,7 @@
 //! Gossip membership: foca (SWIM) over one UDP socket, with encrypted packets.
 //!
 //! Gossip provides only hints and never changes ownership. Links detect a broken connection first.
-//! Gossip tells a dead node from a cut link, and spreads the [`suspects`] for direct checks. It also
+//! Gossip distinguishes a dead node from a cut link, and spreads the [`suspects`] for direct checks. It also
 //! spreads address changes and discovers peers at startup.
 //!
 //! [`core`] is the sans-I/O state machine, and [`task`] drives it.

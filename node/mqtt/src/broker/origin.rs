@@ -18,7 +18,7 @@ const ROWS_MAX: usize = 8_192;
 /// Part of the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Origin {
-    /// Orders origins by age, and tells them apart if a restored cluster reuses the other fields.
+    /// Orders origins by age, and keeps them unique if a restored cluster reuses the other fields.
     received_at: Timestamp,
     gateway: NodeId,
     id: MessageId,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::ticket::Outcome;
 
-/// Time for which a publisher that cannot be told of a failure waits for a shard without an owner.
+/// Time for which a publisher without error responses waits for a shard without an owner.
 /// After a reconnect, it would send its messages to all other recipients again.
 pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_mins(10);
 

@@ -3,7 +3,7 @@
 //! The file has a header, a salt, and chunks of AES-256-GCM. Argon2id derives the key from the
 //! passphrase and the salt, so no two files share a key. A chunk's nonce holds its number and whether
 //! it is the last one (the STREAM construction), which reveals reordering and truncation. The first
-//! chunk is empty, and tells a wrong passphrase from later damage. Only the last chunk is short.
+//! chunk is empty, to distinguish a wrong passphrase from later damage. Only the last chunk is short.
 
 use std::io::{self, Cursor, Read};
 

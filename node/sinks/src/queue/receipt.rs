@@ -1,4 +1,4 @@
-//! Tells a publisher whether its records are in their spools.
+//! Reports whether a publisher's records are in their spools.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Commands that tell an operator whether to stop a node. The server decides.
+//! Commands that report whether a node is safe to stop. The server decides.
 
 use serde_json::Value;
 use tokio::time::{Instant, sleep};

@@ -18,7 +18,7 @@ use crate::broker::{
     ticket::{Outcome, Pending, Ticket, start_settled},
 };
 
-/// What streams, sinks and rules did with a message.
+/// The outcome of a message in streams, sinks and rules.
 struct Tapped {
     stored: Pending,
     is_taken: bool,

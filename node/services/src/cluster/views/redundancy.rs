@@ -1,4 +1,4 @@
-//! Which failures the cluster tolerates now: safe stops, quorum warnings and a node's readiness.
+//! The cluster's current fault tolerance: safe stops, quorum warnings and a node's readiness.
 
 use std::collections::{BTreeMap, BTreeSet};
 
