@@ -53,6 +53,10 @@ impl Rpc for OpenSessions {
 }
 
 impl Inner {
+    pub(crate) fn has_connect_backlog(&self) -> bool {
+        self.fleet.common.connects.has_waiters() || self.turns.is_congested()
+    }
+
     /// A connect with little time left cannot wait for the slowest one of a batch. A request with a
     /// large will could exceed the frame size together with others.
     pub(crate) fn should_batch(

@@ -41,6 +41,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TASKS_MAX: usize = 8;
 /// Disconnects per request. A busy owner must commit them and their wills within the timeout.
 const DISCONNECT_BATCH_SIZE: usize = 256;
+/// The same while connects wait. Full batches would delay them until their windows close.
+const STORM_DISCONNECT_BATCH_SIZE: usize = 64;
 /// Abandoned connects per review request. Each may cause a query back to this gateway.
 const REVIEW_BATCH_SIZE: usize = 256;
 /// Time after which a peer that has connected has seen that this node is alive.
@@ -345,15 +347,18 @@ impl Reconciler {
     }
 
     fn report_disconnects(&mut self) {
+        let batch_size = if self.inner.has_connect_backlog() {
+            STORM_DISCONNECT_BATCH_SIZE
+        } else {
+            DISCONNECT_BATCH_SIZE
+        };
+
         for index in (self.first_shard..self.inner.fleet.shards.len()).chain(0..self.first_shard) {
             let shard = ShardId(u16::try_from(index).unwrap_or_default());
             if self.errands.len() >= TASKS_MAX || self.telling.contains(&shard) {
                 continue;
             }
-            let ends = self
-                .inner
-                .gateway
-                .pending_disconnects(shard, DISCONNECT_BATCH_SIZE);
+            let ends = self.inner.gateway.pending_disconnects(shard, batch_size);
             if !ends.is_empty() {
                 self.telling.insert(shard);
                 self.first_shard = index + 1;

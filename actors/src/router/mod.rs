@@ -204,7 +204,7 @@ impl FleetRouter {
 
     /// Whether a further connect would have to wait for this node or for most owners.
     pub fn has_connect_backlog(&self) -> bool {
-        self.0.fleet.common.connects.has_waiters() || self.0.turns.is_congested()
+        self.0.has_connect_backlog()
     }
 
     /// Like [`Self::open`], but reports an immediate takeover as `Refused::Unknown`.

@@ -38,6 +38,7 @@ pub(crate) struct Permit {
     is_counted: bool,
     _node: PoolPermit,
     _shard: PoolPermit,
+    _timer: Option<PoolPermit>,
 }
 
 impl Drop for Permit {
@@ -113,6 +114,10 @@ impl Shard {
         (lacks_permits || lacks_ids) && !self.applied.contains(&call.id)
     }
 
+    fn count_timer(&self, kind: CommandKind) -> Option<PoolPermit> {
+        matches!(kind, CommandKind::Timer).then(|| self.timers_in_flight.try_acquire())?
+    }
+
     fn admit(
         self: &Arc<Self>,
         id: &ClientId,
@@ -162,6 +167,7 @@ impl Shard {
                 is_counted: true,
                 _node: node,
                 _shard: shard,
+                _timer: self.count_timer(kind),
             };
             let (reply, answer) = oneshot::channel();
             let command = Command {

@@ -74,6 +74,8 @@ pub(crate) struct Shard {
     /// actor's sleep.
     volatile: Mutex<BTreeMap<ClientId, Arc<DeviceRecord>>>,
     pub(crate) in_flight: Arc<PermitPool>,
+    /// Counts the timer commands among `in_flight`. The timer task applies the limit.
+    pub(crate) timers_in_flight: Arc<PermitPool>,
     /// Recently applied commands from other nodes, for deduplication.
     pub(crate) applied: Arc<DedupIndex>,
     /// Requests queued for the shard's execution writer.
@@ -130,6 +132,7 @@ impl Shard {
             alarms: Mutex::new(Alarms::new(common.clock.tick())),
             volatile: Mutex::default(),
             in_flight: PermitPool::new(common.config.shard_in_flight_max),
+            timers_in_flight: PermitPool::new(usize::MAX),
             applied: Arc::new(DedupIndex::new(Arc::clone(&common.request_ids))),
             executions: Inbox::default(),
             rolls: GatewaySweeps::default(),

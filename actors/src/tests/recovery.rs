@@ -101,3 +101,26 @@ async fn timers_that_expired_during_downtime_fire_while_the_clock_advances_in_re
     assert_eq!(wills.count(), DEVICES);
     ticking.abort();
 }
+
+#[tokio::test(start_paused = true)]
+async fn expired_grace_periods_leave_the_log_to_a_connect_storm() {
+    const DEVICES: usize = 2_000;
+    let before = Fixture::new(fast_config()).await;
+    before.connect("d", None).await;
+    let ledger = populate_ledger(before, 4, DEVICES).await;
+    let world = Fixture::with_ledger(ledger, fast_config(), Arc::default()).await;
+    let window = &world.router.local().common.connects;
+    let connects: Vec<_> = std::iter::from_fn(|| window.try_acquire()).collect();
+
+    world.ledger.hold();
+    world.clock.advance(Duration::from_hours(1));
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!((1..=connects.len() / 4).contains(&world.ledger.held()));
+
+    // The timers still finish if the storm does not end.
+    world.ledger.release();
+    eventually("all are offline", || {
+        world.count(Presence::Offline) == DEVICES
+    })
+    .await;
+}

@@ -4,5 +4,6 @@
 mod garbage_collection;
 pub(crate) mod gateway_sweep;
 mod ownership;
+mod pacing;
 pub(crate) mod recovery;
 pub(crate) mod timer;

@@ -20,9 +20,6 @@ use crate::{
     shard::{Shard, common::Common},
 };
 
-/// Maximum number of actors that gateway sweeps may message per tick, over all shards. At four
-/// ticks per second, 10,000 clients are checked in under a second.
-const SWEEP_CHECKS_PER_TICK_MAX: usize = 4_096;
 /// Maximum number of recoveries that scan a page at once. Each occupies a worker thread for some
 /// milliseconds, which delays clients.
 const SCANS_MAX: usize = 4;
@@ -154,14 +151,10 @@ pub(super) fn record_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
 }
 
 /// Runs gateway sweeps and prunes deduplication rows.
-pub(super) fn maintain_shards(shards: &[Arc<Shard>], now: Tick) {
+pub(super) fn maintain_shards(shards: &[Arc<Shard>], now: Tick, checks_max: usize) {
     let Some(first) = shards.first() else { return };
     // Client requests have priority.
-    let mut budget = first
-        .common
-        .in_flight
-        .spare()
-        .min(SWEEP_CHECKS_PER_TICK_MAX);
+    let mut budget = first.common.in_flight.spare().min(checks_max);
     for shard in shards {
         let Ok(term) = shard.term() else { continue };
         gateway_sweep::run_tick(shard, now, &mut budget);

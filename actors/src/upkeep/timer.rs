@@ -9,12 +9,13 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use tracing::error;
-use umbel_core::{device::Input, ids::ClientId, supervision::critical};
+use umbel_core::{device::Input, ids::ClientId, supervision::critical, time::Tick};
 use umbel_storage::polling;
 
 use super::{
     garbage_collection::Sweeper,
     ownership::{self, Recoveries},
+    pacing::{Limits, Pacer},
 };
 use crate::{
     bookkeeping::timers::Alarm,
@@ -25,9 +26,9 @@ use crate::{
     tasks::TaskHandle,
 };
 
-/// Bounds of the alarms that a shard fires in one round. A failed gateway makes the alarms of all
-/// its clients due together, and they must leave room for the reconnects.
+/// Alarms that a shard may fire in a round even if clients use all spare permits.
 const ALARMS_MIN: usize = 8;
+/// Maximum number of alarms that a shard fires in one round.
 const ALARMS_MAX: usize = 256;
 /// Pause between rounds while due alarms are left.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(20);
@@ -63,6 +64,7 @@ impl TimerTask {
 
 async fn run(common: Arc<Common>, shards: Arc<[Arc<Shard>]>, mut stopped: watch::Receiver<bool>) {
     let mut recoveries = Recoveries::new();
+    let mut pacer = Pacer::default();
     let mut moved = common.nodes.changes();
     let mut next_round = Instant::now();
     let mut next_tick = next_round;
@@ -82,17 +84,18 @@ async fn run(common: Arc<Common>, shards: Arc<[Arc<Shard>]>, mut stopped: watch:
         }
 
         let now = Instant::now();
+        let limits = pacer.limits(&common);
         if now >= next_tick {
             next_tick = polling::deadline(common.config.tick);
             if now >= next_idle_pass || needs_maintenance(&common, &shards) {
                 next_idle_pass = polling::deadline(common.config.tick * IDLE_TICKS);
-                maintain(&common, &shards, &mut recoveries).await;
+                maintain(&common, &shards, &mut recoveries, limits).await;
             }
             common.sleep_expired(common.clock.tick());
         }
 
         next_round = next_tick;
-        if fire_alarms(&common, &shards).await {
+        if fire_alarms(&common, &shards, limits).await {
             next_round = next_tick.min(Instant::now() + BACKLOG_PAUSE);
         }
     }
@@ -106,19 +109,25 @@ fn needs_maintenance(common: &Common, shards: &[Arc<Shard>]) -> bool {
         .any(|shard| shard.rolls.is_any_open() || (has_peers && common.ledger.hosts(shard.id)))
 }
 
-async fn maintain(common: &Common, shards: &[Arc<Shard>], recoveries: &mut Recoveries) {
+async fn maintain(
+    common: &Common,
+    shards: &[Arc<Shard>],
+    recoveries: &mut Recoveries,
+    limits: Limits,
+) {
     recoveries.reconcile(common, shards).await;
     recoveries.log_finished();
 
     let now = common.clock.tick();
     common.departures.follow(common.nodes.as_ref(), now);
     ownership::record_served(common, shards, now);
-    ownership::maintain_shards(shards, now);
+    ownership::maintain_shards(shards, now, limits.checks);
     update_gauges(common, shards);
 }
 
-/// Returns `true` if a shard has more due alarms and the capacity for them.
-async fn fire_alarms(common: &Common, shards: &[Arc<Shard>]) -> bool {
+/// Returns `true` if a shard may have more due alarms.
+async fn fire_alarms(common: &Common, shards: &[Arc<Shard>], limits: Limits) -> bool {
+    let in_flight_max = limits.timers_per_shard(shards);
     let now = common.clock.tick();
     let mut has_backlog = false;
     for shard in shards {
@@ -131,12 +140,8 @@ async fn fire_alarms(common: &Common, shards: &[Arc<Shard>]) -> bool {
         }
 
         let spare = common.in_flight.spare().min(shard.in_flight.spare());
-        let limit = spare.clamp(ALARMS_MIN, ALARMS_MAX);
-        let alarms = shard.take_due_alarms(now, limit);
-        for (device, alarm) in &alarms {
-            fire_alarm(shard, device, *alarm);
-        }
-        if alarms.len() == limit {
+        let free = in_flight_max.saturating_sub(shard.timers_in_flight.taken());
+        if fire_due_alarms(shard, now, free.min(spare.max(ALARMS_MIN))) {
             has_backlog |= spare > 0;
             yield_now().await;
         }
@@ -144,12 +149,28 @@ async fn fire_alarms(common: &Common, shards: &[Arc<Shard>]) -> bool {
     has_backlog
 }
 
-/// Delivers an alarm to its device.
-fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) {
+/// Returns `true` if it stopped at a limit. Most heartbeat alarms need no command.
+fn fire_due_alarms(shard: &Arc<Shard>, now: Tick, mut commands_left: usize) -> bool {
+    let mut alarms_left = ALARMS_MAX;
+    while let limit @ 1.. = commands_left.min(alarms_left) {
+        let alarms = shard.take_due_alarms(now, limit);
+        for (device, alarm) in &alarms {
+            commands_left -= usize::from(fire_alarm(shard, device, *alarm));
+        }
+        if alarms.len() < limit {
+            return false;
+        }
+        alarms_left -= limit;
+    }
+    true
+}
+
+/// Delivers an alarm to its device. Returns `false` if that needed no command.
+fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) -> bool {
     if alarm == Alarm::Silence {
         let slot = shard.find(device);
         if !slot.is_some_and(|slot| timeout::has_timed_out(shard, &slot)) {
-            return;
+            return false;
         }
     }
     if alarm == Alarm::Restart {
@@ -164,6 +185,7 @@ fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) {
         }
     }
     shard.send_alarm(device, alarm);
+    true
 }
 
 fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
