@@ -5,13 +5,13 @@ use umbel_tests::{Node, Session, TEST_TIMEOUT, eventually, umbel};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
+pub(super) fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
     let done = umbel(&[&["ctl", "--server", &node.at.http.to_string()], arguments].concat());
     assert_eq!(done.code, Some(code), "{done:?}");
     done.out + &done.error
 }
 
-fn put(node: &Node, path: &str, body: &Value) {
+pub(super) fn put(node: &Node, path: &str, body: &Value) {
     let made = node.http(
         "PUT",
         &format!("/api/v1/{path}"),
@@ -21,11 +21,11 @@ fn put(node: &Node, path: &str, body: &Value) {
     assert!(made.status < 300, "{}", made.text());
 }
 
-fn start(node: &Node, name: &str, spec: &Value) {
+pub(super) fn start(node: &Node, name: &str, spec: &Value) {
     put(node, &format!("rollouts/{name}"), &json!({ "spec": spec }));
 }
 
-fn connect(node: &Node, device: &str) -> Session {
+pub(super) fn connect(node: &Node, device: &str) -> Session {
     let mut session = Session::new(device);
     assert_eq!(session.try_open(node.at.mqtt), Some(0));
     session
@@ -42,7 +42,7 @@ fn online(node: &Node, device: &str) -> Session {
 }
 
 /// Waits until the execution on a device has a status.
-fn wait_for_execution(node: &Node, rollout: &str, device: &str, status: &str) -> Value {
+pub(super) fn wait_for_execution(node: &Node, rollout: &str, device: &str, status: &str) -> Value {
     eventually(format!("{rollout} is {status} on {device}"), || {
         let page = node.get(&format!("/api/v1/rollouts/{rollout}/executions"));
         let mut all = page["items"].as_array()?.iter();

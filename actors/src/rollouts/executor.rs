@@ -1,7 +1,12 @@
 //! The single writer of a shard's executions. It decides a batch, commits it, and then notifies
 //! devices, watchers and callers.
 
-use std::{collections::VecDeque, panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    panic::AssertUnwindSafe,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, future::join_all};
 use metrics::counter;
@@ -10,12 +15,14 @@ use tokio::{
     time::{Instant, sleep},
 };
 use umbel_core::{
+    changes::{Author, AuthorKind},
     device::Input,
     ids::Term,
     rollouts::{
         Rollouts,
         execution::{
-            Batch, COMMAND_RETENTION, Changes, Context, Effect, EffectOutcome, Key, Reply, Tracker,
+            Batch, COMMAND_RETENTION, Changes, Context, Effect, EffectOutcome, Key, Reply, Task,
+            Tracker,
         },
         jobs,
     },
@@ -29,6 +36,7 @@ use super::{
     site_index::SiteIndex,
 };
 use crate::{
+    caller,
     feed::FleetEventKind,
     fleet::LocalFleet,
     metrics::{EXECUTIONS, PANICS},
@@ -83,6 +91,8 @@ struct TermState {
     tracker: Tracker,
     effects: VecDeque<(Key, Effect)>,
     applying: JoinSet<(Key, EffectOutcome)>,
+    /// Responses that wait for the effect of their execution.
+    deferred: BTreeMap<Key, Vec<(Responder, Outcome)>>,
 }
 
 impl Executor<'_> {
@@ -141,6 +151,7 @@ impl Executor<'_> {
                     Ok(())
                 };
                 let has_more = !answers.is_empty() || self.sweep.1.is_some();
+                tenure.defer(&changes, &mut answers);
                 self.publish(tenure, rollouts, changes);
                 for (asker, outcome) in answers {
                     drop(asker.send(is_true.and(outcome)));
@@ -177,6 +188,7 @@ impl Executor<'_> {
             tracker,
             effects: VecDeque::new(),
             applying: JoinSet::new(),
+            deferred: BTreeMap::new(),
         })
     }
 
@@ -227,6 +239,7 @@ impl Executor<'_> {
         while let Some(done) = tenure.applying.try_join_next() {
             let (key, applied) = done.map_err(|_panicked| Refused::Restarting)?;
             batch.record_effect_outcome(&key, applied)?;
+            answers.extend(tenure.deferred.remove(&key).into_iter().flatten());
         }
         while answers.len() < REQUESTS_MAX
             && (answers.is_empty() || !batch.is_full())
@@ -327,8 +340,13 @@ impl Executor<'_> {
             && let Some((key, effect)) = tenure.effects.pop_front()
         {
             let fleet = self.fleet.clone();
+            let rollout = key.rollout().and_then(|id| rollouts.get(id));
+            let author = Author::new(
+                AuthorKind::Rollout,
+                rollout.map_or("", |rollout| rollout.name.as_str()),
+            );
             tenure.applying.spawn(async move {
-                let applied = apply(&fleet, &key, effect).await;
+                let applied = caller::with_author(author, apply(&fleet, &key, effect)).await;
                 (key, applied)
             });
         }
@@ -336,6 +354,21 @@ impl Executor<'_> {
 }
 
 impl TermState {
+    /// Keeps the response to a job update until its firmware version is in the registry. The
+    /// device's later reports then cannot be overwritten.
+    fn defer(&mut self, changes: &Changes, answers: &mut Vec<(Responder, Outcome)>) {
+        for (key, _) in &changes.effects {
+            let updates = answers.extract_if(.., |(_, outcome)| {
+                let Ok(Ok(reply)) = outcome else { return false };
+                let job = reply.executions.first();
+                job.is_some_and(|job| job.task == Task::Job(None) && job.key == *key)
+            });
+            for answer in updates {
+                self.deferred.entry(key.clone()).or_default().push(answer);
+            }
+        }
+    }
+
     /// Maximum sleep. Running effects are polled together so that they share a commit.
     fn max_sleep(&self) -> Duration {
         if self.applying.is_empty() {

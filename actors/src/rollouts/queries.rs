@@ -82,12 +82,7 @@ fn push_matching(
     found: impl IntoIterator<Item = Execution>,
     page: &mut ExecutionPage,
 ) -> Result<(), Refused> {
-    let hold = shard
-        .common
-        .rollouts
-        .borrow()
-        .as_ref()
-        .and_then(|all| all.hold());
+    let rollouts = shard.common.rollouts.borrow().clone();
     for mut execution in found {
         let command = execution.invocation().map(|one| &one.command.name);
         if (listing.statuses.is_empty() || listing.statuses.contains(&execution.status))
@@ -96,8 +91,8 @@ fn push_matching(
                 shard.matches(among, &execution.key.device)
             })?
         {
-            if let Some(hold) = hold {
-                hold.explain_wait(&mut execution);
+            if let Some(rollouts) = &rollouts {
+                rollouts.explain_wait(&mut execution);
             }
             if execution.awaits_device()
                 && let Some(record) = shard.record(&execution.key.device)?

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_core::{
     certificates::CertificateId,
+    cluster::Release,
     device::{DeviceRecord, Kind},
     ids::{ClientId, ShardId},
     query::Query,
@@ -230,6 +231,10 @@ impl Store for Shard {
             }
         }
         Ok(false)
+    }
+
+    fn oldest_release(&self) -> Release {
+        self.common.oldest_release()
     }
 
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, RowReadError> {

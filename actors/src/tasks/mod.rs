@@ -176,6 +176,14 @@ impl Trigger for Arc<Notify> {
     }
 }
 
+/// Fires when either trigger fires.
+impl<A: Trigger, B: Trigger> Trigger for (A, B) {
+    fn fired(&mut self) -> BoxFuture<'_, bool> {
+        let either = futures_util::future::select(self.0.fired(), self.1.fired());
+        Box::pin(async { either.await.factor_first().0 })
+    }
+}
+
 /// One run of a task with the state `S`.
 pub type RunFn<S> = fn(&mut S) -> BoxFuture<'_, TaskResult>;
 

@@ -24,6 +24,7 @@ mod finding;
 mod members;
 mod probe;
 mod record;
+mod rollout_failures;
 mod rule;
 pub(crate) mod rule_spec;
 mod silence;
@@ -42,6 +43,7 @@ pub use probe::{
     MetricContext, Probe,
 };
 pub use record::{Alert, State, Transition};
+pub use rollout_failures::RolloutFailures;
 pub use rule::{Bound, Condition, DeviceRule, Rule, Severity, Threshold};
 pub use silence::Silence;
 pub use state::{AcknowledgeError, AlertCounters, AlertListQuery, Alerts, Key, Row};

@@ -258,7 +258,7 @@ impl Condition {
             },
             Self::Certificate(_) => (None, Subject::Devices(None)),
             Self::Stream(..) => of_cluster("stream"),
-            Self::Rollout => of_cluster("rollout"),
+            Self::Rollout | Self::RolloutFailures => of_cluster("rollout"),
             Self::Sink(_) => of_cluster("sink"),
             Self::Site(_) => of_cluster("site"),
             Self::Node => (None, Subject::Cluster),

@@ -58,6 +58,8 @@ pub enum Condition {
     Stream(Name, Duration),
     /// A rollout was paused or aborted automatically.
     Rollout,
+    /// A rollout has failed on devices, or lacks a file.
+    RolloutFailures,
     /// Device certificates expire within this duration.
     Certificate(Duration),
     /// Nodes are unhealthy, or shards have no owner.

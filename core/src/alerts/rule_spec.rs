@@ -51,6 +51,7 @@ enum RuleType {
     Absent,
     Stream,
     Rollout,
+    RolloutFailures,
     Certificate,
     Node,
     Sink,
@@ -58,13 +59,14 @@ enum RuleType {
 }
 
 impl RuleType {
-    const NAMES: [(&str, Self); 10] = [
+    const NAMES: [(&str, Self); 11] = [
         ("offline", Self::Offline),
         ("query", Self::Query),
         ("metric", Self::Metric),
         ("absent", Self::Absent),
         ("stream", Self::Stream),
         ("rollout", Self::Rollout),
+        ("rollout_failures", Self::RolloutFailures),
         ("certificate", Self::Certificate),
         ("node", Self::Node),
         ("sink", Self::Sink),
@@ -88,7 +90,7 @@ impl RuleType {
             Self::Stream => vec!["stream", "silent_for"],
             Self::Certificate => vec!["within"],
             Self::Sink | Self::Site => vec!["max_lag"],
-            Self::Rollout | Self::Node => Vec::new(),
+            Self::Rollout | Self::RolloutFailures | Self::Node => Vec::new(),
         }
     }
 
@@ -96,7 +98,13 @@ impl RuleType {
     const fn default_interval(self) -> Duration {
         Duration::from_secs(match self {
             Self::Offline | Self::Query | Self::Rollout => 2,
-            Self::Metric | Self::Absent | Self::Stream | Self::Node | Self::Sink | Self::Site => 15,
+            Self::Metric
+            | Self::Absent
+            | Self::Stream
+            | Self::Node
+            | Self::Sink
+            | Self::Site
+            | Self::RolloutFailures => 15,
             Self::Certificate => 3_600,
         })
     }
@@ -212,6 +220,7 @@ fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField>
             ));
         },
         RuleType::Rollout => return Ok(Condition::Rollout),
+        RuleType::RolloutFailures => return Ok(Condition::RolloutFailures),
         RuleType::Certificate => {
             return span("within", Duration::from_hours(14 * 24)).map(Condition::Certificate);
         },

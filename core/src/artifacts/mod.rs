@@ -1,6 +1,7 @@
 //! Firmware files: the `artifact` resource, its job document, and MQTT file streams.
 
 pub mod streams;
+pub mod urls;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::json;
@@ -12,11 +13,11 @@ use crate::{
 };
 
 pub const BYTES_MAX: u64 = 1 << 30;
-/// Starts a placeholder in a job document. The node that delivers the job replaces `${umbel:artifact:NAME}` with the path and
-/// query of an expiring download URL.
-pub const URL_PLACEHOLDER: &str = "${umbel:artifact:";
+const DEVICE_TYPES_MAX: usize = 16;
+/// The limit of the registry.
+const DEVICE_TYPE_BYTES_MAX: usize = 128;
 
-/// Describes a file. It never changes, so a device can resume a download and trust a job.
+/// Describes a file. The file never changes, so a device can resume a download and trust a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Artifact {
     pub version: String,
@@ -24,12 +25,21 @@ pub struct Artifact {
     pub sha256: [u8; 32],
     /// Base64. Devices verify it with their own key.
     pub signature: Option<String>,
+    /// Jobs with this file skip devices of other types. Empty allows all devices.
+    pub device_types: Vec<String>,
 }
 
 impl Artifact {
     pub fn from_spec(spec: &JsonObject) -> Result<Self, InvalidField> {
         let spec = Spec::new(spec);
-        spec.deny_unknown_fields(&["description", "version", "size", "sha256", "signature"])?;
+        spec.deny_unknown_fields(&[
+            "description",
+            "version",
+            "size",
+            "sha256",
+            "signature",
+            "device_types",
+        ])?;
         spec.text("description")?;
         let signature = spec.text_up_to("signature", 2048)?;
         if signature.is_some_and(|text| STANDARD.decode(text).is_err()) {
@@ -43,6 +53,7 @@ impl Artifact {
             sha256: hex::FromHex::from_hex(spec.required("sha256", Spec::text)?)
                 .map_err(|_invalid| spec.error("sha256", "must have 64 hexadecimal digits"))?,
             signature: signature.map(str::to_owned),
+            device_types: device_types(&spec)?,
         })
     }
 
@@ -50,7 +61,7 @@ impl Artifact {
     pub(crate) fn job_document(
         &self,
         name: &Name,
-        download_origin: Option<&str>,
+        url: Option<&str>,
         certificate_file: &str,
     ) -> JsonObject {
         let document = json!({
@@ -60,7 +71,7 @@ impl Artifact {
             "size": self.size,
             "sha256": hex::encode(self.sha256),
             "signature": self.signature,
-            "url": download_origin.map(|origin| format!("{}{URL_PLACEHOLDER}{name}}}", origin.trim_end_matches('/'))),
+            "url": url,
             "afr_ota": {
                 "protocols": ["MQTT"],
                 "streamname": name,
@@ -69,6 +80,22 @@ impl Artifact {
         });
         crate::json::members(&document.to_string()).unwrap_or_default()
     }
+}
+
+fn device_types(spec: &Spec<'_>) -> Result<Vec<String>, InvalidField> {
+    let is_valid = |text: &&str| {
+        !text.trim().is_empty()
+            && text.len() <= DEVICE_TYPE_BYTES_MAX
+            && !text.contains(char::is_control)
+    };
+    let items = spec.list("device_types", DEVICE_TYPES_MAX)?.iter();
+    let types: Option<_> = items
+        .map(|item| item.as_str().filter(is_valid).map(str::to_owned))
+        .collect();
+    types.ok_or_else(|| {
+        let detail = format!("each type must be one line of 1 to {DEVICE_TYPE_BYTES_MAX} bytes");
+        spec.error("device_types", detail)
+    })
 }
 
 impl Catalog {
@@ -94,12 +121,16 @@ pub(crate) fn check_unchanged(
     next: &Resource,
 ) -> Result<(), ChangeError> {
     if kind == Kind::Artifact
-        && catalog
-            .artifact(name)
-            .is_some_and(|current| Artifact::from_spec(&next.fields()) != Ok(current))
+        && let Some(current) = catalog.artifact(name)
+        && let Ok(next) = Artifact::from_spec(&next.fields())
+        && next
+            != (Artifact {
+                device_types: next.device_types.clone(),
+                ..current
+            })
     {
         return Err(ChangeError::State(format!(
-            "the artifact `{name}` exists, and only its description can change: use another name"
+            "the artifact `{name}` exists, and only its description and device types can change: use another name"
         )));
     }
     Ok(())

@@ -30,11 +30,7 @@ enum Target {
 /// The references that may name a missing resource: the kind of the spec, the path in it, and the target. A path passes through
 /// lists, and `*` stands for every field. All other references are in [`Catalog::required_by`].
 const REFERENCES: [(Kind, &str, Target); 25] = [
-    (
-        Kind::Rollout,
-        "action.firmware.artifact",
-        Target::Named(Kind::Artifact),
-    ),
+    (Kind::Artifact, "device_types", Target::Named(Kind::Type)),
     (Kind::Group, "parent", Target::Named(Kind::Group)),
     (Kind::Group, "query", Target::Query),
     (Kind::Role, "devices", Target::Query),
@@ -161,6 +157,10 @@ impl Catalog {
                     && !self.has_ended(of, other, resource, now)
             });
             found.extend(referring.map(|(other, _)| (of, other.clone())));
+        }
+        if kind == Kind::Artifact {
+            let rollouts = self.rollouts_using(name).into_iter();
+            found.extend(rollouts.map(|rollout| (Kind::Rollout, rollout.name)));
         }
         found.remove(&(kind, name.clone()));
         found

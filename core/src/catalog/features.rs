@@ -32,6 +32,12 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
         crate::rules::needs_0_4(spec)
     } else if kind == Kind::Authorizer {
         crate::authorizers::needs_0_4(spec)
+    } else if kind == Kind::Rollout {
+        crate::rollouts::needs_0_4(spec)
+    } else if kind == Kind::Artifact && spec.contains("\"device_types\"") {
+        Some("device_types")
+    } else if kind == Kind::AlertRule && spec.contains("\"rollout_failures\"") {
+        Some("rollout_failures")
     } else {
         None
     }
@@ -118,6 +124,37 @@ mod tests {
             let change = change(Kind::Authorizer, Verb::Merge(format!(r#"{{"{field}":1}}"#)));
             assert_eq!(change.check_release(Release::V0_3).is_ok(), field == "url");
             assert!(change.check_release(Release::V0_4).is_ok(), "{field}");
+        }
+    }
+
+    #[test]
+    fn new_firmware_options_are_rejected_until_every_node_runs_0_4() {
+        for (kind, spec, is_new) in [
+            (Kind::Artifact, r#"{"device_types":["door"]}"#, true),
+            (Kind::AlertRule, r#"{"type":"rollout_failures"}"#, true),
+            (
+                Kind::Rollout,
+                r#"{"action":{"firmware":{"force":true}}}"#,
+                true,
+            ),
+            (
+                Kind::Rollout,
+                r#"{"a":"${umbel:artifact:a?expires_in=2h}"}"#,
+                true,
+            ),
+            (
+                Kind::Rollout,
+                r#"{"action":{"job":{"document":{"force":true}}}}"#,
+                false,
+            ),
+        ] {
+            let change = change(kind, Verb::Merge(spec.to_owned()));
+            assert_eq!(
+                change.check_release(Release::V0_3).is_err(),
+                is_new,
+                "{spec}"
+            );
+            assert!(change.check_release(Release::V0_4).is_ok(), "{spec}");
         }
     }
 

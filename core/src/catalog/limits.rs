@@ -29,7 +29,7 @@ pub(super) fn check(
         max,
     };
     let before = catalog.get_stored(kind, name);
-    artifacts::check_unchanged(catalog, (kind, name), resource)?;
+    check_artifact(catalog, kind, name, resource)?;
     if before.is_none() && catalog.len() >= RESOURCES_MAX {
         return Err(full("resources", RESOURCES_MAX));
     }
@@ -70,4 +70,16 @@ pub(super) fn check(
         return Err(full("bytes", BYTES_MAX));
     }
     Ok(())
+}
+
+fn check_artifact(
+    catalog: &Catalog,
+    kind: Kind,
+    name: &Name,
+    resource: &Resource,
+) -> Result<(), ChangeError> {
+    if kind == Kind::Artifact && catalog.get(kind, name).is_none() {
+        return catalog.check_new_artifact(name, resource);
+    }
+    artifacts::check_unchanged(catalog, (kind, name), resource)
 }

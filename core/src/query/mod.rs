@@ -24,7 +24,7 @@ mod tests;
 mod token;
 mod tree;
 mod value;
-mod version_order;
+pub(crate) mod version_order;
 
 use std::{fmt, sync::Arc};
 

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 /// Numbers compare as numbers, missing ones are 0, and letters come before numbers: `2.1-rc1` < `v2.1` = `2.1.0` < `2.10`.
-pub(super) fn compare(one: &str, other: &str) -> Ordering {
+pub(crate) fn compare(one: &str, other: &str) -> Ordering {
     let (mut one, mut other) = (parts(one), parts(other));
     loop {
         let order = match (one.next(), other.next()) {
@@ -14,6 +14,11 @@ pub(super) fn compare(one: &str, other: &str) -> Ordering {
             return order;
         }
     }
+}
+
+/// Whether two spellings name one build: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
+pub(crate) fn is_same(one: &str, other: &str) -> bool {
+    compare(one, other).is_eq() && one.split('+').skip(1).eq(other.split('+').skip(1))
 }
 
 /// Runs of digits and of letters, without a leading `v` and without what semantic versioning calls build metadata.

@@ -47,7 +47,7 @@ pub(crate) fn merge_by_name<'a, T>(
 
 /// Names and specs of the built-in rules. A resource with the same name overrides one. Names and
 /// spec fields are sorted.
-pub(crate) const BUILT_IN: [(&str, &str); 7] = [
+pub(crate) const BUILT_IN: [(&str, &str); 8] = [
     (
         "fleet-offline",
         r#"{"above":"30%","clear":"20%","description":"A large part of the fleet is offline.","for":"1m","min_devices":5,"severity":"critical","type":"offline"}"#,
@@ -59,6 +59,10 @@ pub(crate) const BUILT_IN: [(&str, &str); 7] = [
     (
         "region-offline",
         r#"{"above":"10%","by":"region","clear":"8%","description":"Too many devices of a region are offline.","for":"1m","min_devices":20,"severity":"critical","type":"offline"}"#,
+    ),
+    (
+        "rollouts-failing",
+        r#"{"description":"A rollout has failed on devices, or lacks a file that they need.","type":"rollout_failures"}"#,
     ),
     (
         "rollouts-stopped",

@@ -1,7 +1,14 @@
 //! Reads the `action` of a rollout.
 
-use super::{command_spec, definition::Action, spec::is_topic_level};
+use std::time::Duration;
+
+use super::{
+    command_spec,
+    definition::{Action, Firmware},
+    spec::is_topic_level,
+};
 use crate::{
+    artifacts::urls::{self, URL_LIFETIME_MAX},
     device::{Attributes, Version},
     ids::ShadowName,
     json::{DEPTH_MAX, Json, JsonObject, apply_merge_patch, members},
@@ -22,6 +29,27 @@ const ACTIONS: [&str; 7] = [
 ];
 /// Maximum size of a job document, as in AWS.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
+const FIRMWARE_FIELDS: [&str; 3] = ["artifact", "download_origin", "certificate_file"];
+const FIRMWARE_FIELDS_SINCE_0_4: [&str; 4] =
+    ["url_lifetime", "confirm_within", "trust_status", "force"];
+/// Long enough for a restart and a reconnect.
+const DEFAULT_CONFIRM_WITHIN: Duration = Duration::from_mins(5);
+
+/// Returns a part of a rollout's spec that release 0.3 cannot read.
+pub(crate) fn needs_0_4(spec: &str) -> Option<&'static str> {
+    if urls::has_lifetime_option(spec) {
+        return Some("expires_in");
+    }
+    let spec = members(spec).ok()?;
+    let firmware = spec
+        .get("action")?
+        .as_object()?
+        .get("firmware")?
+        .as_object()?;
+    FIRMWARE_FIELDS_SINCE_0_4
+        .into_iter()
+        .find(|field| firmware.get(field).is_some())
+}
 
 pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
     spec.deny_unknown_fields(&ACTIONS)?;
@@ -84,24 +112,31 @@ fn job(spec: &Spec<'_>) -> Result<Action, InvalidField> {
 }
 
 fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
-    spec.deny_unknown_fields(&["artifact", "download_origin", "certificate_file"])?;
-    let (name, origin) = (
-        spec.required("artifact", Spec::name)?,
-        spec.text("download_origin")?,
-    );
+    spec.deny_unknown_fields(&[&FIRMWARE_FIELDS[..], &FIRMWARE_FIELDS_SINCE_0_4[..]].concat())?;
+    let name = spec.required("artifact", Spec::name)?;
+    let origin = spec.text("download_origin")?;
     if origin.is_some_and(|origin| !origin.starts_with("https://")) {
         return Err(spec.error(
             "download_origin",
             "must be the address of the HTTPS API, like `https://fleet.example.com:8444`",
         ));
     }
-    let (artifact, certificate_file) = (
-        catalog.artifact(&name),
-        spec.text("certificate_file")?.unwrap_or_default(),
-    );
+    let lifetime = spec.duration("url_lifetime")?;
+    if lifetime.is_some() && origin.is_none() {
+        return Err(spec.error("url_lifetime", "requires `download_origin`"));
+    }
+    if lifetime.is_some_and(|span| !(Duration::from_secs(1)..=URL_LIFETIME_MAX).contains(&span)) {
+        return Err(spec.error("url_lifetime", "must be from `1s` to `7d`"));
+    }
+
+    let url = origin.map(|origin| {
+        origin.trim_end_matches('/').to_owned() + &urls::placeholder(&name, lifetime)
+    });
+    let artifact = catalog.artifact(&name);
+    let certificate_file = spec.text("certificate_file")?.unwrap_or_default();
     let document = artifact
         .as_ref()
-        .map(|artifact| artifact.job_document(&name, origin, certificate_file));
+        .map(|artifact| artifact.job_document(&name, url.as_deref(), certificate_file));
     Ok(Action::Job {
         document: Json::Object(apply_merge_patch(
             &JsonObject::default(),
@@ -110,9 +145,14 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
         .to_text()
         .into(),
         namespace: None,
-        firmware: Some(super::definition::Firmware {
+        firmware: Some(Firmware {
             artifact: name,
             version: artifact.map(|artifact| artifact.version),
+            confirm_within: spec
+                .duration("confirm_within")?
+                .unwrap_or(DEFAULT_CONFIRM_WITHIN),
+            trusts_status: spec.flag("trust_status")?,
+            is_forced: spec.flag("force")?,
         }),
     })
 }

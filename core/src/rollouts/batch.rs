@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::{
     Rollout, Rollouts, commands,
-    definition::Action,
+    definition::{Action, Firmware},
     execution_record::{Execution, Key, Task},
     execution_status::Status,
     goal::Effect,
@@ -13,6 +13,7 @@ use super::{
     tracker::{Activity, Progress, Tracker},
 };
 use crate::{
+    cluster::Release,
     configurations::ConfigPlan,
     device::DeviceRecord,
     ids::{ClientId, Name},
@@ -59,6 +60,8 @@ pub trait Store {
     ) -> Result<bool, RowReadError> {
         Ok(false)
     }
+    /// The oldest release in the cluster.
+    fn oldest_release(&self) -> Release;
     /// Returns the IDs of a device's certificates.
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, RowReadError>;
 }
@@ -127,7 +130,14 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn document(&self, key: &Key) -> Option<&'a str> {
-        self.rollout(key)?.definition.action.document()
+        let rollout = self
+            .rollout(key)
+            .filter(|rollout| rollout.blocker.is_none())?;
+        rollout.definition.action.document()
+    }
+
+    pub(super) fn firmware(&self, key: &Key) -> Option<&'a Firmware> {
+        self.rollout(key)?.definition.action.firmware()
     }
 
     pub(super) fn command(&self, execution: &Execution) -> Option<Command> {
@@ -179,6 +189,12 @@ impl<'a> Batch<'a> {
         execution.version += 1;
         execution.updated_at = self.context.now;
         execution.deadline = execution.deadline.filter(|_| status.is_open());
+        if execution
+            .job_wait()
+            .is_some_and(|wait| wait.status() != status)
+        {
+            execution.code = None;
+        }
         if before != status {
             if let Some(command) = self.command(execution) {
                 self.changes
@@ -210,8 +226,11 @@ impl<'a> Batch<'a> {
         self.changes.executions.insert(key.clone(), stored);
         if let Task::Job(namespace) = &execution.task {
             self.notify(&key.device, namespace.as_ref(), &pending);
-        } else if execution.is_command() && before.is_some_and(Status::is_open) {
-            // The device's next command may have waited for this one.
+        }
+        let has_ended = !is_kept || !execution.status.is_open();
+        let is_awaited = execution.is_command() || (has_ended && execution.is_job_in(None));
+        if is_awaited && before.is_some_and(Status::is_open) {
+            // The device's next command or firmware job may have waited for this one.
             self.tracker
                 .on_activity(&key.device, Activity::Shadow, self.context.now);
         }
@@ -277,6 +296,7 @@ impl<'a> Batch<'a> {
         (execution.version, execution.started_at) = (0, None);
         (execution.reason, execution.code, execution.result) = (None, None, None);
         execution.details.clear();
+        self.defer_behind_other_update(execution);
         self.set_status(execution, Status::Queued);
     }
 

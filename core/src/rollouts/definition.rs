@@ -11,7 +11,7 @@ use crate::{
     ids::{ClientId, Name},
     json::JsonObject,
     message::Command,
-    query::Query,
+    query::{Query, version_order},
     resource::Catalog,
     topic::ShadowKind,
 };
@@ -84,21 +84,32 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Firmware {
     pub artifact: Name,
-    /// `None` if the artifact does not exist.
+    /// `None` if the artifact neither exists nor is pinned.
     pub version: Option<String>,
+    /// Time allowed between `SUCCEEDED` and the report of the new version.
+    pub confirm_within: Duration,
+    /// `SUCCEEDED` counts without a version.
+    pub trusts_status: bool,
+    /// The job ignores the device's version and its other firmware jobs.
+    pub is_forced: bool,
 }
 
 impl Firmware {
-    /// Whether the details of a job report the new version. The OTA agents of `FreeRTOS` put it into `reason`.
-    pub(super) fn is_reported<'a>(&self, detail: impl Fn(&str) -> Option<&'a String>) -> bool {
-        let reported = detail("version")
-            .map(String::as_str)
-            .or_else(|| detail("reason")?.strip_prefix("accepted v"));
-        reported.is_some() && reported == self.version.as_deref()
+    pub(super) fn has_version(&self, version: Option<&str>) -> bool {
+        let both = self.version.as_deref().zip(version);
+        both.is_some_and(|(own, other)| version_order::is_same(own, other))
     }
 }
 
 impl Action {
+    pub(super) const fn firmware(&self) -> Option<&Firmware> {
+        if let Self::Job { firmware, .. } = self {
+            firmware.as_ref()
+        } else {
+            None
+        }
+    }
+
     /// Returns the field name in a spec.
     pub const fn field_name(&self) -> &'static str {
         match self {

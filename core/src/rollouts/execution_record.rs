@@ -24,6 +24,44 @@ pub(super) const fn absence(record: &DeviceRecord) -> Option<&'static str> {
     }
 }
 
+/// A state in which an open firmware job is hidden from its device. Stored in [`Execution::code`] since 0.4.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum JobWait {
+    OtherUpdate,
+    Version,
+    Registry,
+}
+
+impl JobWait {
+    const ALL: [Self; 3] = [Self::OtherUpdate, Self::Version, Self::Registry];
+
+    pub(super) const fn code(self) -> &'static str {
+        match self {
+            Self::OtherUpdate => "AWAITING_OTHER_UPDATE",
+            Self::Version => "AWAITING_VERSION",
+            Self::Registry => "RECORDING_VERSION",
+        }
+    }
+
+    pub(super) const fn reason(self) -> &'static str {
+        match self {
+            Self::OtherUpdate => "waiting for the device to finish another firmware update",
+            Self::Version => {
+                "the device reported success; waiting for it to report the new version"
+            },
+            Self::Registry => "storing the new version in the registry",
+        }
+    }
+
+    /// The wait ends when the execution leaves this status.
+    pub(super) const fn status(self) -> Status {
+        match self {
+            Self::OtherUpdate => Status::Queued,
+            Self::Version | Self::Registry => Status::InProgress,
+        }
+    }
+}
+
 /// The status details that a device reports for a job.
 pub type Details = BTreeMap<String, String>;
 
@@ -127,7 +165,8 @@ pub struct Execution {
     /// `result` of a command: a JSON object, with bytes in base64.
     pub result: Option<String>,
     /// The state at release: a version, an undo patch or certificate IDs. For a profile command,
-    /// the published payload.
+    /// the published payload. For firmware, the version that the device is expected to run, or an
+    /// empty text if that is unknown.
     pub before: Option<String>,
     /// A rollback has written `before` back, or a profile command has written its desired state.
     pub is_restored: bool,
@@ -208,6 +247,12 @@ impl Execution {
                 "waiting for the next exchange with the site `{site}`"
             ));
         }
+    }
+
+    pub(super) fn job_wait(&self) -> Option<JobWait> {
+        // The code of a command comes from its device.
+        let code = self.code.as_deref().filter(|_| !self.is_command())?;
+        JobWait::ALL.into_iter().find(|wait| wait.code() == code)
     }
 
     pub(super) fn is_sent_once(&self) -> bool {

@@ -11,6 +11,7 @@ use serde_json::json;
 use super::{
     batch::{Batch, ReadResult, RowReadError},
     definition::Action,
+    eligibility::running_version,
     execution_record::{Execution, Key},
     execution_status::Status,
     patch::{effective, is_patch_applied, kept_field, partial_undo},
@@ -99,6 +100,11 @@ impl Batch<'_> {
         let back =
             |after: &JsonObject, now: &JsonObject| Json::Object(difference(after, now)).to_text();
         Ok(match action {
+            Action::Job {
+                firmware: Some(_), ..
+            } => Ok(Some(
+                running_version(&record).unwrap_or_default().to_owned(),
+            )),
             Action::Job { .. } | Action::Command(_) => Ok(None),
             Action::RenewCertificate => Ok(Some(store.certificates(device)?.join(" "))),
             Action::Configuration(name, _) => {
@@ -319,6 +325,9 @@ impl Batch<'_> {
             return self.reconcile(key);
         };
         match outcome {
+            EffectOutcome::Done | EffectOutcome::Refused(_) if execution.is_job_in(None) => {
+                self.finish_recording(&mut execution, &outcome);
+            },
             EffectOutcome::Done if execution.is_command() => {
                 execution.is_restored = true;
                 self.set_status(&mut execution, Status::Queued);

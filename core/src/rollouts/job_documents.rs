@@ -12,7 +12,7 @@ use super::{
 use crate::{
     ids::{ClientId, Name},
     message::{Message, Qos},
-    rollouts::execution::{Counts, Execution, Rejection, Reply, Status, Task},
+    rollouts::execution::{Code, Counts, Execution, Rejection, Reply, Status, Task},
     time::Timestamp,
 };
 
@@ -61,7 +61,13 @@ impl ObjectWriter {
 
     fn status(self, execution: &Execution) -> Self {
         let details = Some(&execution.details).filter(|details| !details.is_empty());
-        self.with("status", execution.status.aws_job_status())
+        // The device has done its part, and must not run the job again.
+        let status = if execution.is_confirming() {
+            Status::Succeeded
+        } else {
+            execution.status
+        };
+        self.with("status", status.aws_job_status())
             .with("statusDetails", details)
     }
 
@@ -107,6 +113,23 @@ fn state(execution: &Execution) -> ObjectWriter {
 }
 
 impl ResponseOptions {
+    /// Fills the placeholders of a reply's job document. If that fails, a request for the job is
+    /// rejected, and the response to a status update omits the document.
+    pub fn fill_document(
+        &self,
+        mut reply: Reply,
+        fill: impl FnOnce(&str) -> Option<String>,
+    ) -> Result<Reply, Rejection> {
+        if let Some(document) = reply.document.take().filter(|_| self.with_document) {
+            reply.document = fill(&document);
+            if reply.document.is_none() && self.shape == ResponseShape::Execution {
+                return Err(Code::InternalError
+                    .with_message("this node cannot sign the job's download URL yet: retry"));
+            }
+        }
+        Ok(reply)
+    }
+
     /// Builds the body of a successful response.
     pub fn accepted(&self, reply: &Reply, form: JobTransport, now: Timestamp) -> Bytes {
         let answer = ObjectWriter::at(now).with("clientToken", &self.token);

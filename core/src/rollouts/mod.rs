@@ -10,10 +10,13 @@ mod batch;
 mod canaries;
 pub(crate) mod command_spec;
 pub mod commands;
+mod confirmation;
 mod definition;
+mod eligibility;
 pub mod execution;
 mod execution_record;
 mod execution_status;
+mod files;
 mod forward;
 mod goal;
 mod hold;
@@ -50,10 +53,12 @@ use crate::{
     time::Timestamp,
 };
 
+pub(crate) use action_spec::needs_0_4;
 pub use canaries::Canaries;
 pub use definition::{
     AbortRule, Action, Definition, Failure, Gate, OfflineLimit, Retries, Size, Stage, Targets,
 };
+pub use files::{Availability, JobFiles, PinnedArtifact};
 pub use hold::Hold;
 pub use outcome::Outcome;
 pub use plan::{Observed, Step, distribute_releases, next_step};
@@ -78,6 +83,9 @@ pub struct Rollout {
     pub selector: Option<Query>,
     /// The rollout is older than a [`Hold`].
     pub is_held: bool,
+    pub files: JobFiles,
+    /// Set while devices could not carry out the job. The text follows "waiting for".
+    pub blocker: Option<String>,
 }
 
 /// The revision stands for the definition and the status. The other fields also depend on other resources.
@@ -86,6 +94,8 @@ impl PartialEq for Rollout {
         (self.id(), self.revision) == (other.id(), other.revision)
             && self.selector == other.selector
             && self.is_held == other.is_held
+            && self.files == other.files
+            && self.blocker == other.blocker
     }
 }
 
@@ -147,6 +157,10 @@ impl Rollouts {
             });
             changed.extend(retargeted.map(|known| known.name.clone()));
         }
+        for artifact in catalog.changed_since(&self.source, Kind::Artifact) {
+            let affected = self.iter().filter(|known| known.files.uses(&artifact));
+            changed.extend(affected.map(|known| known.name.clone()));
+        }
         if next.hold != self.hold {
             changed.extend(self.iter().map(|known| known.name.clone()));
         }
@@ -161,6 +175,38 @@ impl Rollouts {
             }
         }
         next
+    }
+
+    /// Updates each [`Rollout::blocker`]. [`Self::updated`] considers only the catalog.
+    #[must_use]
+    pub fn with_availability(&self, availability: &Availability) -> Self {
+        let mut next = self.clone();
+        for known in self.iter() {
+            let blocker = known.files.blocker(availability);
+            if blocker != known.blocker {
+                let rollout = Rollout {
+                    blocker,
+                    ..Rollout::clone(known)
+                };
+                next.by_id.set(&known.id(), Some(Arc::new(rollout)));
+            }
+        }
+        next
+    }
+
+    /// Adds the reason why an open execution is withheld from its device. The reason is shown and not stored.
+    pub fn explain_wait(&self, execution: &mut execution::Execution) {
+        let rollout = execution.key.rollout().and_then(|id| self.get(id));
+        if let Some(wait) = execution.job_wait() {
+            execution.reason = Some(wait.reason().to_owned());
+        } else if execution.status.is_open()
+            && let Some(blocker) = rollout.and_then(|rollout| rollout.blocker.as_ref())
+        {
+            execution.code = Some("FILE_UNAVAILABLE".to_owned());
+            execution.reason = Some(format!("waiting for {blocker}"));
+        } else if let Some(hold) = self.hold {
+            hold.explain_wait(execution);
+        }
     }
 
     /// Returns the revision up to which all catalog changes are included.

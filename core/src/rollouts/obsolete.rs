@@ -95,11 +95,18 @@ impl Batch<'_> {
             }),
         };
         if let Some((topic, kind)) = found {
-            self.changes.obsolete.push(Obsolete {
+            let obsolete = Obsolete {
                 device,
                 topic,
                 kind,
-            });
+            };
+            if execution.is_job_in(None) {
+                // The end of another job may have announced this one earlier in the batch.
+                self.changes
+                    .messages
+                    .retain(|message| !obsolete.matches(message));
+            }
+            self.changes.obsolete.push(obsolete);
         }
         Ok(())
     }

@@ -83,6 +83,9 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     if rollout.is_held {
         return Step::Wait(super::hold::AWAITED.to_owned());
     }
+    if let Some(blocker) = &rollout.blocker {
+        return Step::Wait(blocker.clone());
+    }
     if waiting == 0 {
         return Step::Wait(match counts.open() {
             0 => "more devices to match the targets".to_owned(),

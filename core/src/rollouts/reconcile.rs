@@ -12,7 +12,7 @@ use super::{
     status::{Cancel, State},
     tracker::Activity,
 };
-use crate::ids::ClientId;
+use crate::{device::DeviceRecord, ids::ClientId};
 
 /// Devices that one batch reconciles from each queue. Takes a few milliseconds.
 const RECONCILE_BATCH_SIZE: usize = 256;
@@ -27,6 +27,7 @@ impl Batch<'_> {
         let mut changed = rollouts.changed_since(&self.tracker.followed);
         if !changed.is_empty() {
             self.tracker.followed = rollouts.clone();
+            self.tracker.set_blocked(rollouts, &changed, now);
         }
         if self
             .tracker
@@ -89,7 +90,10 @@ impl Batch<'_> {
             return store.devices_of(rollout.id());
         }
         let mut devices = Vec::new();
-        if state == State::Aborting || rollout.is_continuous() {
+        // The device types of an artifact can change.
+        let obeyed = self.tracker.obeyed.get(&rollout.id());
+        let has_new_files = obeyed.is_some_and(|obeyed| obeyed.files != rollout.files);
+        if state == State::Aborting || rollout.is_continuous() || has_new_files {
             devices = self.tracker.unfinished(rollout.id());
         }
         if self.accepts_targets(rollout) {
@@ -180,7 +184,11 @@ impl Batch<'_> {
     }
 
     fn release_some(&mut self, id: u64, up_to: u64, is_only_present: bool) -> ReadResult {
-        let rollout = self.context.rollouts.get(id);
+        let rollout = self
+            .context
+            .rollouts
+            .get(id)
+            .filter(|rollout| rollout.blocker.is_none());
         let Some(rollout) = rollout.filter(|one| one.status.state == State::Running) else {
             return Ok(());
         };
@@ -198,6 +206,9 @@ impl Batch<'_> {
             if self.is_replaced_by_other(rollout, &execution)? {
                 let why = "the device was replaced by one that is not a target";
                 self.end_with(&mut execution, Status::Skipped, why);
+                continue;
+            }
+            if !self.check_release(&mut execution)? {
                 continue;
             }
             match self.capture_undo(&rollout.definition.action, &execution.key.device)? {
@@ -278,24 +289,23 @@ impl Batch<'_> {
             if let Some(why) = self.skip_reason(action, device)? {
                 (execution.status, execution.reason) = (Status::Skipped, Some(why));
             }
+            self.check_new_target(&mut execution)?;
             self.insert(&execution);
             return Ok(Some(execution));
         };
         let record = self.context.store.record(device)?;
         let is_replaced = execution.status != Status::Waiting
             && record.is_some_and(|record| execution.predates_device(&record, self.context.now));
-        if is_target && is_replaced && self.skip_reason(action, device)?.is_none() {
-            (execution.reason, execution.before, execution.retries) = (None, None, (0, 0));
-            execution.details.clear();
-            self.set_status(&mut execution, Status::Waiting);
-        } else if !is_target && is_untouched(&execution) {
-            self.end_with(&mut execution, Status::Skipped, "no longer a target");
-        } else if is_target
-            && execution.status == Status::Skipped
-            && self.skip_reason(action, device)?.is_none()
+        if is_target {
+            let may_rejoin = is_replaced || execution.status == Status::Skipped;
+            if may_rejoin && self.skip_reason(action, device)?.is_none() {
+                self.rejoin(&mut execution, is_replaced)?;
+            }
+        } else if is_untouched(&execution)
+    // The update itself takes a device out of a query such as `firmware:<2.1`.
+    && !(execution.status == Status::Queued && self.is_installed(&execution)?)
         {
-            (execution.reason, execution.retries) = (None, (0, 0));
-            self.set_status(&mut execution, Status::Waiting);
+            self.end_with(&mut execution, Status::Skipped, "no longer a target");
         }
         Ok(Some(execution))
     }
@@ -328,6 +338,12 @@ impl Batch<'_> {
         } else if record.is_none() && !execution.is_sent_once() {
             return self.skip_deleted(execution);
         }
+        if let (Task::Job(_), Some(record)) = (&execution.task, &record) {
+            self.review_job(execution, record)?;
+            if execution.is_confirming() || !execution.status.is_open() {
+                return Ok(());
+            }
+        }
         let is_held = self.tracker.is_held(execution);
         // A change that is already stored needs no delivery, and its device can still confirm it.
         if let (Task::Change, Some(record)) = (&execution.task, &record)
@@ -357,6 +373,20 @@ impl Batch<'_> {
         }
         if execution.is_sent_once() || record.is_some_and(|record| record.is_connected()) {
             self.send(execution, is_reminded);
+        }
+        Ok(())
+    }
+
+    fn review_job(&mut self, execution: &mut Execution, record: &DeviceRecord) -> ReadResult {
+        if self.tracker.is_blocked(&execution.key)
+            && self.tracker.reminders.remove(&execution.key).is_some()
+        {
+            self.mark_obsolete(execution)?;
+        }
+        if execution.is_confirming() {
+            self.confirm(execution, record);
+        } else if execution.status == Status::Queued {
+            self.check_queued(execution, record)?;
         }
         Ok(())
     }

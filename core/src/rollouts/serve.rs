@@ -48,6 +48,12 @@ impl Batch<'_> {
         // Reconcile first, so that an abort or a deadline applies immediately regardless of the
         // backlog.
         self.reconcile_device(device, Activity::Shadow)?;
+        if matches!(
+            request,
+            Request::Pending(_) | Request::Describe { .. } | Request::StartNext { .. }
+        ) {
+            self.finish_installed(device)?;
+        }
         match self.decide(device, id, request) {
             Ok(reply) => Ok(Ok(reply)),
             Err(ServeError::Rejected(rejection)) => Ok(Err(rejection)),
@@ -172,7 +178,7 @@ impl Batch<'_> {
         is_meant.then_some(execution).ok_or_else(not_found)
     }
 
-    fn update(&mut self, device: &ClientId, id: RequestId, update: Update) -> ServeResult {
+    fn update(&mut self, device: &ClientId, id: RequestId, mut update: Update) -> ServeResult {
         let mut execution = self.job(device, update.namespace.as_ref(), &update.job, None)?;
         if execution.request == Some(id) {
             return Ok(execution);
@@ -183,32 +189,26 @@ impl Batch<'_> {
         {
             return Err(not_found());
         }
-        check_open(&execution, Code::InvalidStateTransition)?;
-        check_version(&execution, update.expected_version)?;
+        if execution.accepts_late_result(update.status) {
+            execution.code = None;
+            execution.reason = None;
+        } else {
+            check_open(&execution, Code::InvalidStateTransition)?;
+            check_version(&execution, update.expected_version)?;
+        }
+
         execution.request = Some(id);
-        let mut status = update.status;
-        if status == Status::Succeeded && self.lacks_certificate(&execution)? {
+        if update.status == Status::Succeeded && self.lacks_certificate(&execution)? {
             execution.reason =
                 Some("the device reported success, but has no new certificate".into());
-            status = Status::Failed;
+            update.status = Status::Failed;
         }
-        let details = update.details.as_ref().unwrap_or(&execution.details);
-        if status == Status::Succeeded
-            && let Some(Action::Job {
-                firmware: Some(firmware),
-                ..
-            }) = self
-                .rollout(&execution.key)
-                .map(|one| &one.definition.action)
-            && !firmware.is_reported(|name| details.get(name))
-        {
-            execution.reason = Some(
-                "the device reported success, but not the new version in `statusDetails.version`"
-                    .into(),
-            );
-            status = Status::Failed;
+        self.check_reported_version(&mut execution, &mut update)?;
+
+        self.report(&mut execution, update.status, update.details, update.step);
+        if execution.is_confirming() {
+            self.advance(&mut execution)?;
         }
-        self.report(&mut execution, status, update.details, update.step);
         Ok(execution)
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{
     Hold, Rollout, action_spec,
     definition::{Action, Definition, Targets},
+    files::{self, Availability, JobFiles},
     pacing_spec,
     status::{RolloutControl, RolloutOperation, State, Status},
 };
@@ -37,12 +38,24 @@ impl Catalog {
     pub fn rollout_of(&self, name: &Name, resource: &Resource) -> Option<Rollout> {
         let mut said = resource.fields();
         let status: Status = serde_json::from_str(&said.remove(STATUS_FIELD)?.to_text()).ok()?;
-        let definition = read(self, &Spec::new(&said)).ok()?;
+        let mut definition = read(self, &Spec::new(&said)).ok()?;
+        if let Action::Job {
+            firmware: Some(firmware),
+            ..
+        } = &mut definition.action
+            && let Some(pin) = status.artifacts.get(&firmware.artifact)
+        {
+            firmware.version = Some(pin.version.clone());
+        }
+
+        let files = JobFiles::resolve(self, &definition.action, &status.artifacts);
         Some(Rollout {
             name: name.clone(),
             revision: resource.revision,
             selector: definition.targets.selector(self),
             is_held: Hold::of(self).is_some_and(|hold| hold.covers_rollout(status.id)),
+            blocker: files.blocker(&Availability::default()),
+            files,
             definition,
             status,
         })
@@ -153,7 +166,10 @@ pub(crate) fn status(
         if stored.is_none() {
             check_start(catalog, &definition, now).map_err(ChangeError::Invalid)?;
         }
-        return Ok(status_to_json(&Status::new(&definition, revision, by, now)));
+        return Ok(status_to_json(&Status {
+            artifacts: files::pin(catalog, &definition.action),
+            ..Status::new(&definition, revision, by, now)
+        }));
     };
     if current.status.state.has_started() {
         let is_open = current.is_continuous() && definition.targets.is_continuous;
@@ -170,6 +186,9 @@ pub(crate) fn status(
     }
     check_start(catalog, &definition, now).map_err(ChangeError::Invalid)?;
     let mut status = current.status;
+    if stored.user_spec().get("action") != wanted.get("action") {
+        status.artifacts = files::pin(catalog, &definition.action);
+    }
     if status.state == State::Draft && !definition.is_draft {
         let started = status.apply_control(&definition, &RolloutOperation::Start.into(), by, now);
         status = started.map_err(ChangeError::State)?;
@@ -210,16 +229,9 @@ fn check_start(
         Action::Command(command) if catalog.is_deprecated(&command.name) => {
             wrong(format!("the command `{}` is deprecated", command.name))
         },
-        Action::Job {
-            firmware: Some(firmware),
-            ..
-        } if firmware.version.is_none() => {
-            wrong(format!("there is no artifact `{}`", firmware.artifact))
-        },
+        Action::Job { .. } => files::check_job(catalog, &definition.action).or_else(wrong),
         Action::Edit(patch) => action_spec::check_record_patch(catalog, patch).or_else(wrong),
-        Action::Command(_) | Action::Job { .. } | Action::Shadow(..) | Action::RenewCertificate => {
-            Ok(())
-        },
+        Action::Command(_) | Action::Shadow(..) | Action::RenewCertificate => Ok(()),
     }
 }
 

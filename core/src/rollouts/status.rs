@@ -1,11 +1,11 @@
 //! The rollout state machine and its control commands.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, RETENTION};
-use crate::time::Timestamp;
+use super::{Definition, PinnedArtifact, RETENTION};
+use crate::{ids::Name, time::Timestamp};
 
 /// Maximum number of transitions in the history.
 const HISTORY_MAX: usize = 24;
@@ -179,6 +179,9 @@ pub struct Status {
     pub cancel: Option<Cancel>,
     /// The most recent transitions, oldest first.
     pub history: Vec<Transition>,
+    /// The artifacts of the job. Release 0.3 ignores this field, and drops it when it writes a status.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub artifacts: BTreeMap<Name, PinnedArtifact>,
 }
 
 impl Status {
@@ -196,6 +199,7 @@ impl Status {
             soaking_since: None,
             cancel: None,
             history: Vec::new(),
+            artifacts: BTreeMap::new(),
         };
         status.record_transition(&RolloutOperation::Start.into(), by, now);
         status

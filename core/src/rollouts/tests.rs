@@ -1,6 +1,7 @@
 //! Execution tests with one device `d` in an in-memory shard.
 
 mod deleted;
+mod firmware;
 mod holds;
 mod profiles;
 mod sites;
@@ -21,6 +22,7 @@ use super::{
 };
 use crate::{
     catalog::Verb,
+    cluster::Release,
     configurations::ConfigPlan,
     device::{self, Connect, DeviceRecord, Input, Kind, RecordChange, Rules},
     ids::{ClientId, NodeId},
@@ -44,6 +46,7 @@ struct Rows {
     record: Option<DeviceRecord>,
     shadow: Shadow,
     is_unsynced: bool,
+    oldest_release: Option<Release>,
     certificates: Vec<String>,
     profile: Option<Arc<crate::profiles::Profile>>,
 }
@@ -94,6 +97,10 @@ impl Store for Rows {
 
     fn profile(&self, _: &DeviceRecord) -> Option<Arc<crate::profiles::Profile>> {
         self.profile.clone()
+    }
+
+    fn oldest_release(&self) -> Release {
+        self.oldest_release.unwrap_or(Release::THIS)
     }
 
     fn certificates(&self, _: &ClientId) -> Result<Vec<String>, RowReadError> {

@@ -81,6 +81,8 @@ pub struct Tracker {
     /// The total size of the open direct commands.
     pub(super) command_bytes: usize,
     hold: Option<Hold>,
+    /// The rollouts that have a [`Rollout::blocker`].
+    blocked: BTreeSet<u64>,
 }
 
 impl Tracker {
@@ -115,8 +117,50 @@ impl Tracker {
         }
     }
 
+    /// Adopts the blockers of the changed rollouts, and notifies the devices whose next job may differ now.
+    pub(super) fn set_blocked(
+        &mut self,
+        rollouts: &Rollouts,
+        changed: &BTreeSet<u64>,
+        now: Timestamp,
+    ) {
+        let mut toggled = changed.clone();
+        toggled.retain(|id| {
+            if rollouts
+                .get(*id)
+                .is_some_and(|rollout| rollout.blocker.is_some())
+            {
+                self.blocked.insert(*id)
+            } else {
+                self.blocked.remove(id)
+            }
+        });
+        if toggled.is_empty() {
+            return;
+        }
+
+        let is_toggled = |key: &Key| key.rollout().is_some_and(|id| toggled.contains(&id));
+        let affected = self.open.keys().filter(|key| is_toggled(key));
+        let jobs = affected
+            .flat_map(|key| self.open_of(&key.device))
+            .filter(|job| {
+                is_toggled(&job.key)
+                    || (job.status == Status::Queued && matches!(job.task, Task::Job(_)))
+            });
+        for key in jobs.map(|job| job.key.clone()).collect::<Vec<_>>() {
+            self.schedule_notification(&key, now);
+        }
+    }
+
+    pub(super) fn is_blocked(&self, key: &Key) -> bool {
+        key.rollout().is_some_and(|id| self.blocked.contains(&id))
+    }
+
+    /// Whether the execution is hidden from its device.
     pub(super) fn is_held(&self, execution: &Execution) -> bool {
         self.hold.is_some_and(|hold| hold.covers(execution))
+            || self.is_blocked(&execution.key)
+            || execution.job_wait().is_some()
     }
 
     /// Returns the minimum catalog revision required. An older catalog has rollouts that are older

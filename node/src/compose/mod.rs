@@ -78,6 +78,8 @@ const DISCONNECT_FRACTION: f64 = 0.5;
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for saving latest values at shutdown, both before and after that transfer.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for sinks and rules to confirm their changes at shutdown. The next owner repeats the rest.
+const CHANGE_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn log_ready(node: NodeId, shards: u16, began: Instant) {
     let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -219,6 +221,11 @@ impl Node {
                 .save_latest_values(SAVE_TIMEOUT.min(patience.saturating_sub(began.elapsed()) / 3))
         };
         save().await;
+        let left = patience.saturating_sub(began.elapsed());
+        router
+            .local()
+            .drain_changes(CHANGE_DRAIN_TIMEOUT.min(left / 3))
+            .await;
         // Transfer ownership before stopping the actors, so that no request waits for an election.
         let left = patience.saturating_sub(began.elapsed());
         self.cluster
@@ -277,7 +284,12 @@ fn start_tasks(
         &cluster.catalog,
         engine.router.local(),
     ));
-    tasks.extend(rollouts::start(&cluster.catalog, &engine.router, clock));
+    tasks.extend(rollouts::start(
+        &cluster.catalog,
+        &engine.router,
+        &services.cluster,
+        clock,
+    ));
     tasks.extend(services.cluster.start_handover_tasks());
     tasks.extend(services.cluster.start_history_archive());
     tasks.push(services.history.load_restore_gaps());
@@ -288,7 +300,7 @@ fn start_tasks(
 
 /// Starts the tasks that must run before the first client connects.
 fn start_message_tasks(services: &Arc<Services>, cluster: &Cluster) -> [TaskHandle; 3] {
-    [
+    let tasks = [
         telegram::start(Arc::clone(services)),
         umbel_services::authorizers::start(services),
         umbel_services::rules::follow(
@@ -297,7 +309,9 @@ fn start_message_tasks(services: &Arc<Services>, cluster: &Cluster) -> [TaskHand
                 .freshness
                 .cache(umbel_cluster::meta::Source::Catalog),
         ),
-    ]
+    ];
+    umbel_services::changes::attach_consumers(services, Arc::clone(&cluster.freshness));
+    tasks
 }
 
 /// Starts the tasks that read this node's metrics periodically.

@@ -27,6 +27,7 @@ fn built_in_rules_are_listed_among_the_others_and_applying_them_changes_nothing(
         .collect::<Vec<_>>();
     let expected = [
         ("region-offline", true),
+        ("rollouts-failing", false),
         ("rollouts-stopped", false),
         ("s", true),
         ("sinks-failing", false),

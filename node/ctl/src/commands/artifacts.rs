@@ -38,6 +38,9 @@ pub enum ArtifactCommand {
         /// A signature of the file, binary or in Base64.
         #[arg(long, value_name = "FILE")]
         signature: Option<PathBuf>,
+        /// A device type that can install the file. Repeatable. Rollouts skip all other devices.
+        #[arg(long = "device-type", value_name = "TYPE")]
+        device_types: Vec<String>,
     },
     /// Print the path and query of an expiring download URL.
     Url {
@@ -63,12 +66,14 @@ pub(super) async fn run(
             file,
             firmware_version,
             signature,
+            device_types,
         } => {
             let bytes = read(&file, BYTES_MAX)?;
             let mut query = vec![
                 ("version", firmware_version),
                 ("sha256", umbel_pki::sha256_hex(&bytes)),
             ];
+            query.extend(device_types.into_iter().map(|name| ("device_types", name)));
             if let Some(file) = signature {
                 query.push(("signature", as_base64(&read(&file, SIGNATURE_BYTES_MAX)?)));
             }

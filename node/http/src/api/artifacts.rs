@@ -1,18 +1,21 @@
 //! Upload and download of firmware files. Their descriptions are catalog resources.
 
-use std::{io, ops::Range, sync::Arc, time::Duration};
+use std::{io, ops::Range, sync::Arc};
 
 use axum::{Extension, Json, body::Body, extract::State, http::HeaderMap, response::Response};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use umbel_core::{
-    artifacts::Artifact,
+    artifacts::{
+        Artifact,
+        urls::{URL_LIFETIME, URL_LIFETIME_MAX},
+    },
     catalog::{self, Conditions, Kind, Verb},
     json::{self, JsonObject, apply_merge_patch, members},
     time::parse_span,
 };
-use umbel_services::{access::Principal, artifacts::URL_LIFETIME, time::Moment};
+use umbel_services::{access::Principal, time::Moment};
 use utoipa::ToSchema;
 
 use super::{
@@ -30,13 +33,12 @@ use crate::{
 };
 
 const CHUNK_BYTES: u64 = 64 << 10;
-const URL_LIFETIME_MAX: Duration = Duration::from_hours(7 * 24);
 
 pub(super) fn routes() -> Vec<Route> {
     routes![upload, create_url, download]
 }
 
-/// A firmware file. An upload creates it, and only its description can change.
+/// A firmware file. An upload creates it, and only its description and device types can change.
 #[derive(ToSchema)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct ArtifactSpec {
@@ -55,6 +57,9 @@ pub(crate) struct ArtifactSpec {
     /// A signature of the file, in Base64. Devices verify it.
     #[schema(required = false)]
     signature: String,
+    /// The device types that can install the file. Rollouts skip all other devices. Default: all devices.
+    #[schema(required = false, max_items = 16)]
+    device_types: Vec<String>,
 }
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
@@ -70,6 +75,9 @@ struct Upload {
     signature: Option<String>,
     /// A free-text description.
     description: Option<String>,
+    /// The device types that can install the file. Default: those of the existing artifact, or else all devices.
+    #[param(required = false)]
+    device_types: Vec<String>,
 }
 
 /// Upload a firmware file, and create its artifact.
@@ -95,8 +103,18 @@ async fn upload(
     body: Body,
 ) -> Result<(Extension<Change>, Json<serde_json::Value>), Problem> {
     let (query, services): (Upload, _) = (parameters.parse()?, &context.services);
+    // The upload of a lost file must not open the artifact to all devices.
+    let existing = services.catalog.read(|catalog| catalog.artifact(&name));
+    let device_types = [
+        Some(query.device_types),
+        existing.map(|artifact| artifact.device_types),
+    ]
+    .into_iter()
+    .flatten()
+    .find(|types| !types.is_empty());
+
     let spec = |size: u64| {
-        let fields = json!({"version": query.version, "sha256": query.sha256, "signature": query.signature, "description": query.description, "size": size});
+        let fields = json!({"version": query.version, "sha256": query.sha256, "signature": query.signature, "description": query.description, "size": size, "device_types": device_types});
         apply_merge_patch(
             &JsonObject::default(),
             &members(&fields.to_string()).unwrap_or_default(),

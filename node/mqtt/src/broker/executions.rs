@@ -43,13 +43,10 @@ impl Connections {
         Some(
             self.forward(message, (device.into(), request), move |this, answer| {
                 let now = this.common.now();
+                let fill = |document: &str| this.common.extensions.fill_urls(document);
+                let answer = answer.and_then(|reply| asked.fill_document(reply, fill));
                 let (word, payload) = match answer {
-                    Ok(mut reply) => {
-                        if let Some(artifacts) = this.common.extensions.artifacts.get() {
-                            reply.document = reply.document.map(|text| artifacts.fill_urls(&text));
-                        }
-                        ("accepted", asked.accepted(&reply, JobTransport::Mqtt, now))
-                    },
+                    Ok(reply) => ("accepted", asked.accepted(&reply, JobTransport::Mqtt, now)),
                     Err(rejection) => ("rejected", asked.rejected(&rejection, now)),
                 };
                 // As on AWS, only the requester gets the response, even without a subscription.

@@ -1,6 +1,7 @@
 //! Services that the broker calls for messages: rules and file streams.
 
 use std::{
+    borrow::Cow,
     net::IpAddr,
     sync::{Arc, OnceLock},
 };
@@ -8,6 +9,7 @@ use std::{
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     artifacts::streams, cluster::Release, ids::ClientId, message::Message, streams::Author,
+    time::Timestamp,
 };
 
 use super::{Broker, Settled};
@@ -39,8 +41,11 @@ pub trait Artifacts: Send + Sync {
     /// Responds to a file stream request in the background.
     fn stream(self: Arc<Self>, client: ClientId, request: streams::Request);
 
-    /// Replaces the URL placeholders of a job document.
-    fn fill_urls(&self, document: &str) -> String;
+    /// Replaces the URL placeholders of a job document. Returns `None` unless it can fill all.
+    fn fill_urls(&self, document: &str) -> Option<String>;
+
+    /// Extends the cluster's download URLs in a job document by the time since `signed_at`.
+    fn renew_urls(&self, document: &str, signed_at: Timestamp) -> String;
 }
 
 #[derive(Default)]
@@ -58,20 +63,48 @@ impl Extensions {
         }
     }
 
-    /// Fills in the job document of a notification. The text before it can come from the device, and gets no URL.
-    pub(crate) fn fill_notification(&self, message: &mut Message) {
-        const FIELD: &str = "\"jobDocument\":{";
-        if message.topic.ends_with("/jobs/notify-next")
-            && message.topic.starts_with("$aws/things/")
-            && let Some(artifacts) = self.artifacts.get()
-            && let Ok(Some((head, document))) =
-                str::from_utf8(&message.payload).map(|text| text.split_once(FIELD))
-        {
-            message.payload = [head, FIELD, &artifacts.fill_urls(document)]
-                .concat()
-                .into();
+    pub(crate) fn fill_urls(&self, document: &str) -> Option<String> {
+        match self.artifacts.get() {
+            Some(artifacts) => artifacts.fill_urls(document),
+            None => Some(document.to_owned()),
         }
     }
+
+    /// Fills in the job document of a notification that enters the cluster.
+    pub(crate) fn fill_notification(&self, message: &mut Message) {
+        if let Some((head, document)) = split_notification(message)
+            && let Some(filled) = self.fill_urls(document)
+        {
+            message.payload = [head, &filled].concat().into();
+        }
+    }
+
+    /// Gives the URLs of a job notification their full lifetime, however long it was queued.
+    /// Returns `None` if a placeholder would remain.
+    pub(crate) fn for_delivery<'a>(&self, message: &'a Message) -> Option<Cow<'a, Message>> {
+        if message.publisher.is_none()
+            && let Some((head, document)) = split_notification(message)
+            && let Some(artifacts) = self.artifacts.get()
+        {
+            let renewed =
+                artifacts.fill_urls(&artifacts.renew_urls(document, message.received_at))?;
+            let payload = [head, &renewed].concat().into();
+            return Some(Cow::Owned(Message {
+                payload,
+                ..message.clone()
+            }));
+        }
+        Some(Cow::Borrowed(message))
+    }
+}
+
+/// Splits a `notify-next` at its job document. The text before it can come from the device, and gets no URL.
+fn split_notification(message: &Message) -> Option<(&str, &str)> {
+    if !message.topic.ends_with("/jobs/notify-next") || !message.topic.starts_with("$aws/things/") {
+        return None;
+    }
+    let text = str::from_utf8(&message.payload).ok()?;
+    text.split_at_checked(text.find("\"jobDocument\":{")?)
 }
 
 impl Broker {

@@ -114,6 +114,9 @@ impl Session {
         {
             return self.finish_unsent(queued);
         }
+        let Some(message) = self.broker.common.extensions.for_delivery(message) else {
+            return self.skip(queued, metrics::DropReason::Withdrawn);
+        };
 
         let naming = self.naming(&message.topic);
         let (topic_alias, alias_is_known) = match naming {
@@ -126,12 +129,12 @@ impl Session {
             qos: queued.qos,
             dup,
             retain: queued.retain,
-            message_expiry: moment.remaining_lifetime(message).map(seconds),
+            message_expiry: moment.remaining_lifetime(&message).map(seconds),
             topic_alias,
             alias_is_known,
             subscription_ids: &queued.subscription_ids,
         };
-        if out.deliver(message, &delivery).is_err() {
+        if out.deliver(&message, &delivery).is_err() {
             return self.skip(queued, metrics::DropReason::TooLarge);
         }
 

@@ -7,8 +7,8 @@ use umbel_actors::{AlertStore, FleetRouter, Refused, SiteStore, ports::Clock};
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     alerts::{
-        Condition, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, GroupSizes, Level, Probe, Rule,
-        Silence,
+        Condition, DeviceRule, EXAMPLES_MAX, Evaluation, Finding, GroupSizes, Level, Probe,
+        RolloutFailures, Rule, Silence,
     },
     catalog::Kind,
     certificates::{Filter, Status},
@@ -21,7 +21,7 @@ use umbel_core::{
 use super::metrics::Series;
 use crate::{
     cluster::{ClusterService, Node, NodeState},
-    rollouts::DRIVER_ACTOR,
+    rollouts::{DRIVER_ACTOR, PROGRESS_BATCH_SIZE},
     sinks::SinkService,
 };
 
@@ -44,6 +44,7 @@ pub(super) struct RuleState {
     since: Timestamp,
     populations: GroupSizes,
     rollouts: Rollouts,
+    failures: RolloutFailures,
     last_message_at: Option<Timestamp>,
 }
 
@@ -53,6 +54,7 @@ impl RuleState {
             since: now,
             populations: GroupSizes::default(),
             rollouts: Rollouts::default(),
+            failures: RolloutFailures::default(),
             last_message_at: None,
         }
     }
@@ -81,6 +83,10 @@ impl Sources {
             Condition::Devices(rule) => self.devices(question, rule, memory).await,
             Condition::Stream(name, silent_for) => self.stream(name, *silent_for, memory).await,
             Condition::Rollout => Ok(self.rollouts(&question.open, memory)),
+            Condition::RolloutFailures => self
+                .rollout_failures(&question.open, memory)
+                .await
+                .map_err(unserved),
             Condition::Certificate(within) => {
                 self.certificates(*within, now).await.map_err(unserved)
             },
@@ -154,13 +160,47 @@ impl Sources {
         Ok(Evaluation::from_iter([finding]))
     }
 
-    fn rollouts(&self, open: &BTreeSet<String>, memory: &mut RuleState) -> Evaluation {
-        let (revision, now) = (*self.catalog.watch().borrow(), self.clock.shared());
+    fn reload_rollouts(&self, memory: &mut RuleState) {
+        let revision = *self.catalog.watch().borrow();
         if memory.rollouts.revision() != revision {
             memory.rollouts = self
                 .catalog
                 .read(|catalog| memory.rollouts.updated(catalog, revision));
         }
+    }
+
+    async fn rollout_failures(
+        &self,
+        open: &BTreeSet<String>,
+        memory: &mut RuleState,
+    ) -> Result<Evaluation, Refused> {
+        self.reload_rollouts(memory);
+        let rollouts = memory
+            .rollouts
+            .with_availability(&self.cluster.0.artifacts.availability());
+        let now = self.clock.shared();
+
+        let outdated = memory.failures.outdated(&rollouts, now);
+        for batch in outdated.chunks(PROGRESS_BATCH_SIZE) {
+            let progress = self.router.executions()?.progress(batch).await?;
+            for (rollout, progress) in batch.iter().zip(progress) {
+                memory
+                    .failures
+                    .record(rollout, progress.observed.counts, now);
+            }
+        }
+
+        let findings = rollouts
+            .iter()
+            .map(|rollout| memory.failures.finding(rollout, now));
+        Ok(findings
+            .filter(|finding| finding.level != Level::Clear || open.contains(&finding.group))
+            .collect())
+    }
+
+    fn rollouts(&self, open: &BTreeSet<String>, memory: &mut RuleState) -> Evaluation {
+        self.reload_rollouts(memory);
+        let now = self.clock.shared();
         let all = memory.rollouts.iter();
         let found = all.map(|rollout| Finding::for_rollout(rollout, DRIVER_ACTOR, now));
         found

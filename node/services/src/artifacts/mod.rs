@@ -1,5 +1,6 @@
 //! Stores firmware files, and serves them by signed URLs and MQTT file streams.
 
+pub(crate) mod availability;
 mod files;
 pub(crate) mod replication;
 
@@ -7,21 +8,22 @@ use std::{
     collections::BTreeMap,
     path::Path,
     sync::{Arc, Weak},
-    time::Duration,
 };
 
 use ring::hmac;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use umbel_actors::ports::Clock;
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     artifacts::{
-        Artifact, URL_PLACEHOLDER,
+        Artifact,
         streams::{Rejection, Request, Response},
+        urls::{self, SignedPath},
     },
     catalog::{Catalog, Kind},
     ids::{ClientId, Name},
     message::{Message, Qos},
+    rollouts::Availability,
     time::Timestamp,
 };
 use umbel_mqtt::broker::{Broker, extensions::Artifacts};
@@ -29,8 +31,6 @@ use umbel_mqtt::broker::{Broker, extensions::Artifacts};
 pub use self::{files::Files, replication::start};
 use crate::certificates::Vault;
 
-/// The lifetime of a URL in a job document, as on AWS.
-pub const URL_LIFETIME: Duration = Duration::from_hours(1);
 /// File stream requests that wait for the disk. They hold no data yet.
 const STREAM_REQUESTS_MAX: usize = 4_096;
 /// Concurrent HTTPS downloads. They leave most connections of the listener to the API.
@@ -45,6 +45,9 @@ pub struct ArtifactStore {
     pub downloads: Arc<Semaphore>,
     stream_requests: Arc<Semaphore>,
     fetching: tokio::sync::Mutex<()>,
+    availability: parking_lot::Mutex<Availability>,
+    /// Signals an upload through this node. The upload of a lost file does not change the catalog.
+    pub(crate) uploads: watch::Sender<()>,
     /// Weak, because the broker holds this store.
     catalog: Weak<CatalogStore>,
     broker: Weak<Broker>,
@@ -63,6 +66,8 @@ impl ArtifactStore {
             downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
             stream_requests: Arc::new(Semaphore::new(STREAM_REQUESTS_MAX)),
             fetching: tokio::sync::Mutex::default(),
+            availability: parking_lot::Mutex::default(),
+            uploads: watch::Sender::new(()),
             catalog: Arc::downgrade(catalog),
             broker: Arc::downgrade(broker),
             clock: Arc::clone(clock),
@@ -86,6 +91,11 @@ impl ArtifactStore {
             .list(Kind::Artifact, None)
             .filter_map(|(name, _)| Some((name.clone(), catalog.artifact(name)?)))
             .collect()
+    }
+
+    /// Returns the last known obstacles to the downloads of rollouts.
+    pub fn availability(&self) -> Availability {
+        self.availability.lock().clone()
     }
 
     /// Whether the file is on this node's disk.
@@ -114,10 +124,12 @@ impl ArtifactStore {
     pub fn sign(&self, name: &Name, until: Timestamp) -> Option<String> {
         let expires = until.seconds();
         let (_, key, text) = self.signing_input(name, expires)?;
-        Some(format!(
-            "/api/v1/artifacts/{name}/download?expires={expires}&signature={}",
-            hex::encode(hmac::sign(&key, text.as_bytes()))
-        ))
+        let path = SignedPath {
+            artifact: name.clone(),
+            expires,
+            signature: hex::encode(hmac::sign(&key, text.as_bytes())),
+        };
+        Some(path.to_text())
     }
 
     /// Returns the artifact of a URL that is valid now.
@@ -126,6 +138,10 @@ impl ArtifactStore {
             .parse()
             .ok()
             .filter(|expires| self.clock.shared().seconds() < *expires)?;
+        self.verify_signature(name, expires, signature)
+    }
+
+    fn verify_signature(&self, name: &Name, expires: u64, signature: &str) -> Option<Artifact> {
         let (artifact, key, text) = self.signing_input(name, expires)?;
         hmac::verify(&key, text.as_bytes(), &hex::decode(signature).ok()?)
             .ok()
@@ -192,15 +208,21 @@ impl Artifacts for ArtifactStore {
         });
     }
 
-    fn fill_urls(&self, document: &str) -> String {
-        let mut parts = document.split(URL_PLACEHOLDER);
-        let mut filled = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            let signed = part.split_once('}').and_then(|(name, rest)| {
-                Some(self.sign(&name.parse().ok()?, self.clock.shared() + URL_LIFETIME)? + rest)
-            });
-            filled += &signed.unwrap_or_else(|| format!("{URL_PLACEHOLDER}{part}"));
-        }
-        filled
+    fn fill_urls(&self, document: &str) -> Option<String> {
+        urls::fill(document, |name, lifetime| {
+            self.sign(name, self.clock.shared() + lifetime)
+        })
+    }
+
+    fn renew_urls(&self, document: &str, signed_at: Timestamp) -> String {
+        urls::renew(document, |path| {
+            // The signature covers the digest, so a renewed URL never leads to another file.
+            self.verify_signature(&path.artifact, path.expires, &path.signature)?;
+            let expiry = Timestamp::from_millis(path.expires.saturating_mul(1_000));
+            self.sign(
+                &path.artifact,
+                expiry + self.clock.shared().since(signed_at),
+            )
+        })
     }
 }

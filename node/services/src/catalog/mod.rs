@@ -241,6 +241,7 @@ impl CatalogService {
                     replicate(&self.cluster, &self.read(Catalog::clone), &prepared.change).await?;
                     // This key signs the download URLs.
                     self.store.sealing_key().await.map_err(refused)?;
+                    self.cluster.0.artifacts.uploads.send_replace(());
                     Ok(prepared)
                 },
                 Kind::Token => with_signing_key(self.store.as_ref(), prepared).await,

@@ -37,7 +37,7 @@ const BACKOFF: Backoff = Backoff {
 /// Maximum number of devices released between two checks of the abort rules.
 const RELEASES_MAX: u64 = 2_000;
 /// Rollouts per progress request.
-const PROGRESS_BATCH_SIZE: usize = 128;
+pub(crate) const PROGRESS_BATCH_SIZE: usize = 128;
 
 pub(super) struct Driver {
     catalog: Arc<CatalogStore>,

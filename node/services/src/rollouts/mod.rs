@@ -4,13 +4,13 @@ mod alert_gate;
 mod driver;
 mod gates;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 use umbel_actors::{
-    FleetRouter, LocalFleet,
+    FleetRouter,
     ports::Clock,
-    tasks::{Next, Task, TaskHandle},
+    tasks::{Next, Task, TaskHandle, TaskResult},
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
@@ -23,19 +23,34 @@ use umbel_core::{
 };
 
 use self::driver::Driver;
+use crate::{artifacts::availability, cluster::ClusterService};
 
 pub use self::driver::DRIVER_ACTOR;
+pub(crate) use self::driver::PROGRESS_BATCH_SIZE;
+
+/// Interval of the check for lost and recovered files, while a rollout needs any.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs this node's rollout tasks until the handle is dropped.
 pub fn start(
     catalog: &Arc<CatalogStore>,
     router: &FleetRouter,
+    cluster: &ClusterService,
     clock: Arc<dyn Clock>,
 ) -> [TaskHandle; 3] {
-    let (tell, rollouts) = watch::channel(Arc::default());
+    let (sender, rollouts) = watch::channel(Arc::default());
     let fleet = router.local().clone();
+    let reloader = Reloader {
+        catalog: Arc::clone(catalog),
+        cluster: cluster.clone(),
+        sender,
+        revision: 0,
+    };
+    let changes = (catalog.watch(), cluster.0.artifacts.uploads.subscribe());
     [
-        spawn_reload(Arc::clone(catalog), fleet.clone(), tell),
+        Task::new("rollout_reload")
+            .on(changes)
+            .spawn(reloader, |reloader| Box::pin(reloader.run())),
         tokio::spawn(critical("rollout_executors", async move {
             fleet.run_executions().await;
         }))
@@ -44,21 +59,44 @@ pub fn start(
     ]
 }
 
-fn spawn_reload(
+/// Passes the current rollouts to the shard owners and the driver.
+struct Reloader {
     catalog: Arc<CatalogStore>,
-    fleet: LocalFleet,
-    tell: watch::Sender<Arc<Rollouts>>,
-) -> TaskHandle {
-    let mut rollouts = Arc::new(Rollouts::default());
-    let task = Task::new("rollout_reload").on(catalog.watch());
-    task.spawn_fn(move || {
-        let revision = *catalog.watch().borrow();
-        rollouts = Arc::new(catalog.read(|catalog| rollouts.updated(catalog, revision)));
-        fleet.adopt_configurations(|| catalog.read(resources));
-        fleet.adopt_rollouts(Arc::clone(&rollouts));
-        tell.send_replace(Arc::clone(&rollouts));
-        Next::Scheduled
-    })
+    cluster: ClusterService,
+    sender: watch::Sender<Arc<Rollouts>>,
+    /// The catalog revision that was passed on last.
+    revision: u64,
+}
+
+impl Reloader {
+    async fn run(&mut self) -> TaskResult {
+        let node = &self.cluster.0;
+        let previous = Arc::clone(&self.sender.borrow());
+        let revision = *self.catalog.watch().borrow();
+        let parsed = self
+            .catalog
+            .read(|catalog| previous.updated(catalog, revision));
+
+        let needs_files = availability::refresh(&self.cluster, &parsed).await;
+        let rollouts = Arc::new(parsed.with_availability(&node.artifacts.availability()));
+
+        // A file check without a new result must not wake the executor of every shard.
+        let is_unchanged = needs_files
+            && revision == self.revision
+            && rollouts.changed_since(&previous).is_empty();
+        if !is_unchanged {
+            self.revision = revision;
+            node.fleet
+                .adopt_configurations(|| self.catalog.read(resources));
+            node.fleet.adopt_rollouts(Arc::clone(&rollouts));
+            self.sender.send_replace(rollouts);
+        }
+        Ok(if needs_files {
+            Next::After(FILE_CHECK_INTERVAL)
+        } else {
+            Next::Scheduled
+        })
+    }
 }
 
 /// Checks that a rollout's targets use only indexed shadow fields, which only the node knows.

@@ -30,6 +30,7 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
     let is_extra = |member: &str| ["device_count", "last_used_at"].contains(&member);
     wanted.retain(|(_, member)| !is_extra(member) || has(member));
     let is_versioned = items(body, "items").any(|one| active(one).is_some());
+    let has_files = items(body, "items").any(|one| one.pointer("/spec/sha256").is_some());
     let row = |one: &Value, from: String| {
         let shown = |member: &str| match member {
             "changed_at" if one["revision"] == 0 => Cell::new("built in"),
@@ -38,6 +39,9 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
         let mut cells: Vec<_> = wanted.iter().map(|(_, member)| shown(member)).collect();
         cells.extend(is_mixed.then(|| Cell::new(&from)));
         cells.extend(is_versioned.then(|| Cell::new(&active(one).unwrap_or_default())));
+        if has_files {
+            cells.extend(artifact_cells(&one["spec"]));
+        }
         cells.push(cell(&one["spec"], "description"));
         cells
     };
@@ -51,9 +55,24 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
     let head = head
         .chain(is_mixed.then_some("FROM"))
         .chain(is_versioned.then_some("ACTIVE"))
+        .chain(
+            ["VERSION", "BYTES", "DEVICE TYPES"]
+                .into_iter()
+                .filter(|_| has_files),
+        )
         .chain(["DESCRIPTION"]);
     let head: Vec<_> = head.collect();
     columns(&head, defined.chain(configured).collect(), style.is_colored)
+}
+
+fn artifact_cells(spec: &Value) -> [Cell; 3] {
+    let types: Vec<_> = items(spec, "device_types").map(text).collect();
+    let types = if types.is_empty() {
+        "all".to_owned()
+    } else {
+        types.join(", ")
+    };
+    [cell(spec, "version"), cell(spec, "size"), Cell::new(&types)]
 }
 
 /// Returns the active version of a configuration.

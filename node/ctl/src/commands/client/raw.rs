@@ -14,7 +14,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_mins(11);
 
 impl Client {
     /// Sends a file with PUT.
-    pub(crate) async fn upload(
+    pub async fn upload(
         &self,
         path: &[&str],
         query: &[(&'static str, String)],

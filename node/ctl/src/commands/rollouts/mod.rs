@@ -13,10 +13,7 @@ use serde_json::{Value, json};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     catalog::Kind,
-    rollouts::{
-        Outcome,
-        execution::{ABSENT, Status},
-    },
+    rollouts::{Outcome, execution::Status},
 };
 
 pub(super) use self::send::{CommandArgs, CommandVerb, RunOptions};
@@ -248,7 +245,7 @@ async fn status(
     } else {
         listed.unwrap_or_default()
     };
-    let explained = [listed.clone(), absent(client, name, &found).await].concat();
+    let explained = [listed.clone(), stalled(client, name, &found).await].concat();
     let shown = style.render(&found, |found, style| {
         show::status(found, style) + &show::reasons(&explained, style)
     });
@@ -273,9 +270,15 @@ async fn status(
     Err(CommandError::Unsuccessful { shown, why })
 }
 
-/// Some of the executions that wait for an absent device. The status is worth showing without them.
-async fn absent(client: &Client, name: &str, found: &Value) -> Vec<Value> {
-    let waiting = [Status::Queued, Status::Sent, Status::Reverting].into_iter();
+/// Some of the executions that have a reason for waiting. The status is worth showing without them.
+async fn stalled(client: &Client, name: &str, found: &Value) -> Vec<Value> {
+    let waiting = [
+        Status::Queued,
+        Status::Sent,
+        Status::InProgress,
+        Status::Reverting,
+    ]
+    .into_iter();
     let waiting = waiting.filter(|status| show::count(found, *status) > Some(0));
     let filter: Vec<_> = waiting
         .map(|status| ("status", status.as_str().to_owned()))
@@ -291,7 +294,7 @@ async fn absent(client: &Client, name: &str, found: &Value) -> Vec<Value> {
     )
     .await;
     let mut items = page.map(|page| page.items).unwrap_or_default();
-    items.retain(|one| show::get_field(one, "code") == ABSENT);
+    items.retain(|one| show::get_field(one, "reason").is_string());
     items
 }
 

@@ -97,6 +97,14 @@ pub(super) fn status(found: &Value, style: Style) -> String {
     ] {
         rows.extend(found.get(name).map(|_| (label, cell(found, name))));
     }
+    for artifact in items(found, "artifacts") {
+        let [name, version, sha256] =
+            ["name", "version", "sha256"].map(|field| text(get_field(artifact, field)));
+        rows.push((
+            "artifact",
+            Cell::new(&format!("{name}, version {version}, SHA-256 {sha256}")),
+        ));
+    }
     rows.push(("stage", Cell::new(&stage(found))));
     rows.extend(
         found

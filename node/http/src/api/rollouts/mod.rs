@@ -227,7 +227,11 @@ async fn control_rollout(
 
 fn find(context: &Context, name: &Name) -> Result<Rollout, Problem> {
     let found = read(context, |catalog| catalog.rollout(name));
-    found.ok_or_else(|| Problem::not_found("rollout", name.as_str()))
+    let mut rollout = found.ok_or_else(|| Problem::not_found("rollout", name.as_str()))?;
+    rollout.blocker = rollout
+        .files
+        .blocker(&context.services.cluster.0.artifacts.availability());
+    Ok(rollout)
 }
 
 async fn find_visible(context: &Context, scope: &Scope, name: &Name) -> Result<Rollout, Problem> {
@@ -244,9 +248,17 @@ fn readable_devices(principal: &Principal) -> AccessScope {
     principal.rights.scope(Area::Devices, access::Verb::Read)
 }
 
-/// Counts a rollout's current target devices. Returns `None` while a shard owner is unavailable.
+/// Counts a rollout's current target devices, without those of the wrong type. Returns `None` while a shard owner is unavailable.
 pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Option<u64> {
-    let (services, selector) = (&context.services, rollout.selector.as_ref());
+    let services = &context.services;
+    let types = rollout.files.type_query();
+    let narrowed = rollout
+        .selector
+        .as_ref()
+        .zip(types.as_ref())
+        .map(|(targets, types)| targets.and(types));
+    let selector = narrowed.as_ref().or(rollout.selector.as_ref());
+
     let mut count = 0;
     if let Some(selector) = selector {
         let counted = services
@@ -271,6 +283,7 @@ pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Optio
         let found = try_join_all(asked).await.ok()?.into_iter().flatten();
         count += found
             .filter(|one| selector.is_none_or(|query| !query.matches(one)))
+            .filter(|device| types.as_ref().is_none_or(|types| types.matches(device)))
             .count() as u64;
     }
     Some(count)

@@ -112,6 +112,20 @@ pub(crate) struct RolloutStatus {
     counts: Option<BTreeMap<String, u64>>,
     /// The most recent changes of state and stage, oldest first.
     history: Vec<RolloutTransition>,
+    /// The files that the job is pinned to. Omitted if it has none, or if release 0.3 saved the rollout.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    artifacts: Vec<RolloutArtifact>,
+}
+
+/// An artifact as it was when the rollout was saved.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct RolloutArtifact {
+    /// The name of the artifact.
+    name: String,
+    /// The firmware version.
+    version: String,
+    /// The SHA-256 of the file, in hexadecimal.
+    sha256: String,
 }
 
 /// A change of state or stage.
@@ -140,6 +154,11 @@ impl RolloutStatus {
             stage: one.stage,
             reason: one.reason.clone(),
         });
+        let artifacts = status.artifacts.iter().map(|(name, pin)| RolloutArtifact {
+            name: name.to_string(),
+            version: pin.version.clone(),
+            sha256: pin.sha256.clone(),
+        });
         let count = |observed: Observed| {
             Status::ALL.map(|one| (one.as_str().to_owned(), observed.counts.get(one)))
         };
@@ -159,6 +178,7 @@ impl RolloutStatus {
             stages: rollout.definition.stages.len(),
             counts: observed.map(|observed| count(observed).into()),
             history: history.collect(),
+            artifacts: artifacts.collect(),
         }
     }
 }
@@ -222,10 +242,10 @@ pub(crate) struct Execution {
     /// `waiting`, `queued`, `sent`, `in_progress`, `succeeded`, `failed`, `rejected`, `timed_out`, `expired`, `canceled`,
     /// `skipped`, `reverting` or `reverted`.
     status: &'static str,
-    /// Why the execution failed or was skipped. Kept after a rollback.
+    /// Why the execution waits, failed or was skipped. Kept after a rollback.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-    /// The device's `reasonCode`.
+    /// The device's `reasonCode`, or Umbel's code for a wait or a skip, such as `WRONG_DEVICE_TYPE`.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<String>,
     /// The device's `statusDetails`. For a profile command: its `topic`, and the response that it `awaits`.

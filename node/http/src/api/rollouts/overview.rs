@@ -94,6 +94,7 @@ pub(super) async fn statuses(
 
 fn current(context: &Context) -> Vec<Arc<Rollout>> {
     let mut parsed = context.rollouts.lock();
-    *parsed = read(context, |catalog| parsed.updated(catalog, 0));
+    *parsed = read(context, |catalog| parsed.updated(catalog, 0))
+        .with_availability(&context.services.cluster.0.artifacts.availability());
     parsed.iter().cloned().collect()
 }

@@ -93,14 +93,13 @@ impl JobsDataRequest {
         };
         let (asked, request) = jobs::parse(operation, None, &body);
         let device = self.thing.clone().into();
-        let mut reply = services
+        let reply = services
             .fleet
             .executions()?
             .request(&device, request?)
             .await??;
-        reply.document = reply
-            .document
-            .map(|text| services.cluster.0.artifacts.fill_urls(&text));
+        let reply =
+            asked.fill_document(reply, |text| services.cluster.0.artifacts.fill_urls(text))?;
         let body = asked.accepted(&reply, JobTransport::Http, services.clock.wall());
         Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
     }

@@ -1,0 +1,193 @@
+//! The result of a firmware job. A device reports its status and its version in either order.
+//!
+//! An execution succeeds only once the registry has the version, so a new owner completes a write
+//! that its predecessor began.
+
+use serde_json::json;
+
+use super::{
+    batch::{Batch, ReadResult},
+    eligibility::{ALREADY_INSTALLED, SUPERSEDED, VERSION_CHANGED, running_version},
+    execution_record::{Details, Execution, JobWait},
+    execution_status::Status,
+    goal::{Effect, EffectOutcome},
+    request::{StepTimer, Update},
+};
+use crate::{
+    cluster::Release,
+    device::{DeviceRecord, REGISTRATION},
+    ids::{ClientId, ShadowName},
+    json::truncate_for_display,
+    topic::ShadowKind,
+};
+
+/// The [`Execution::code`] of a success that only the device's version shows.
+const RESULT_NOT_REPORTED: &str = "RESULT_NOT_REPORTED";
+
+/// The older OTA library of `FreeRTOS` puts the version into `reason`.
+fn reported_version(details: &Details) -> Option<&str> {
+    let version = details.get("version").map(String::as_str);
+    version.or_else(|| details.get("reason")?.strip_prefix("accepted v"))
+}
+
+impl Execution {
+    /// Whether the device has reported success, and the version is outstanding.
+    pub(super) fn is_confirming(&self) -> bool {
+        matches!(self.job_wait(), Some(JobWait::Version | JobWait::Registry))
+    }
+
+    /// Whether a result still counts for an ended job, which the device may have run without `IN_PROGRESS`.
+    pub(super) fn accepts_late_result(&self, status: Status) -> bool {
+        self.number > 0
+            && match self.code.as_deref() {
+                Some(RESULT_NOT_REPORTED | VERSION_CHANGED) => {
+                    matches!(status, Status::Succeeded | Status::Failed)
+                },
+                Some(ALREADY_INSTALLED | SUPERSEDED) => status == Status::Succeeded,
+                _ => false,
+            }
+    }
+}
+
+impl Batch<'_> {
+    /// Replaces a reported success with the status that the device's version justifies.
+    pub(super) fn check_reported_version(
+        &self,
+        execution: &mut Execution,
+        update: &mut Update,
+    ) -> ReadResult {
+        let is_confirming = execution.is_confirming();
+        let claims_success = update.status == Status::Succeeded
+            || (is_confirming && update.status == Status::InProgress);
+        let Some(firmware) = self.firmware(&execution.key).filter(|_| claims_success) else {
+            return Ok(());
+        };
+
+        let reported = update.details.as_ref().and_then(reported_version);
+        if let Some(other) = reported.filter(|_| !firmware.has_version(reported)) {
+            execution.reason = Some(format!(
+                "the device reported success, but not the new version: it runs {}",
+                truncate_for_display(other)
+            ));
+            update.status = Status::Failed;
+            return Ok(());
+        }
+
+        let is_confirmed = firmware.trusts_status
+            || execution.job_wait() == Some(JobWait::Registry)
+            || firmware.has_version(reported.or_else(|| reported_version(&execution.details)));
+        // An owner on release 0.3 would offer a job that is still open to the device again.
+        let can_wait = self.context.store.oldest_release() >= Release::V0_4;
+        if self.is_installed(execution)? || (is_confirmed && !can_wait) {
+            update.status = Status::Succeeded;
+        } else if can_wait {
+            let wait = if is_confirmed {
+                JobWait::Registry
+            } else {
+                JobWait::Version
+            };
+            execution.code = Some(wait.code().to_owned());
+            update.status = Status::InProgress;
+            update.step = if is_confirming {
+                StepTimer::Keep
+            } else {
+                StepTimer::Set(firmware.confirm_within)
+            };
+        } else {
+            let reason =
+                "the device reported success, but not the new version in `statusDetails.version`";
+            execution.reason = Some(reason.to_owned());
+            update.status = Status::Failed;
+        }
+        Ok(())
+    }
+
+    /// Whether the registry shows the version of this firmware job.
+    pub(super) fn is_installed(&self, execution: &Execution) -> ReadResult<bool> {
+        let Some(firmware) = self.firmware(&execution.key) else {
+            return Ok(false);
+        };
+        let record = self.context.store.record(&execution.key.device)?;
+        Ok(firmware.has_version(record.as_deref().and_then(running_version)))
+    }
+
+    /// Advances an execution that [is confirming](Execution::is_confirming).
+    pub(super) fn confirm(&mut self, execution: &mut Execution, record: &DeviceRecord) {
+        let key = execution.key.clone();
+        let Some(firmware) = self.firmware(&key) else {
+            return;
+        };
+        let running = running_version(record);
+
+        if firmware.has_version(running) {
+            self.finish(execution, Status::Succeeded);
+        } else if execution.job_wait() == Some(JobWait::Registry) {
+            if self
+                .tracker
+                .applying
+                .insert(key.clone(), Status::InProgress)
+                .is_none()
+            {
+                // The device's spelling keeps its later reports in the same group.
+                let reported = reported_version(&execution.details)
+                    .filter(|version| firmware.has_version(Some(version)));
+                let effect = registry_update(reported.or(firmware.version.as_deref()));
+                self.changes.effects.push((key, effect));
+            }
+        } else if execution
+            .deadline
+            .is_some_and(|deadline| deadline <= self.context.now)
+        {
+            let reason = format!(
+                "the device reported success, but not the new version in time (last reported: {}): \
+                 set `trust_status` for agents that report no version",
+                running.unwrap_or("none")
+            );
+            self.end_with(execution, Status::Failed, reason);
+        }
+    }
+
+    /// Ends a job after the write of its version. The installation succeeded even if that write failed.
+    pub(super) fn finish_recording(&mut self, execution: &mut Execution, outcome: &EffectOutcome) {
+        if execution.job_wait() != Some(JobWait::Registry) {
+            return;
+        }
+        if let EffectOutcome::Refused(cause) = outcome {
+            execution.reason = Some(format!(
+                "cannot store the new version in the registry: {cause}"
+            ));
+        }
+        self.finish(execution, Status::Succeeded);
+    }
+
+    /// Ends the queued jobs whose version a device runs by now, before the device fetches one again.
+    pub(super) fn finish_installed(&mut self, device: &ClientId) -> ReadResult {
+        let queued = self.tracker.open_of(device).filter(|job| {
+            job.status == Status::Queued
+                && job.retries == (0, 0)
+                && self.checked_firmware(&job.key).is_some()
+                && !self.is_behind_other_update(&job.key)
+        });
+        for mut job in queued.cloned().collect::<Vec<_>>() {
+            if self.is_installed(&job)? {
+                self.succeed_unreported(&mut job)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn succeed_unreported(&mut self, execution: &mut Execution) -> ReadResult {
+        self.mark_obsolete(execution)?;
+        execution.code = Some(RESULT_NOT_REPORTED.to_owned());
+        let reason = "the device runs the new version, but did not report the job's result";
+        self.end_with(execution, Status::Succeeded, reason);
+        Ok(())
+    }
+}
+
+/// The registry derives `firmware` from this shadow, so the device's next report replaces the value.
+fn registry_update(version: Option<&str>) -> Effect {
+    let name = ShadowName::parse(REGISTRATION).expect("the name is valid");
+    let update = json!({ "state": { "reported": { "firmware_version": version } } });
+    Effect::Shadow(ShadowKind::Named(name), update.to_string().into())
+}

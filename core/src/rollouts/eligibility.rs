@@ -1,0 +1,313 @@
+//! Decides whether a job suits a device: by its type, its firmware version and its other firmware jobs.
+//!
+//! The rules apply when the device joins the rollout, when it is released, and until it starts the job.
+
+use std::sync::Arc;
+
+use super::{
+    Rollout,
+    batch::{Batch, ReadResult},
+    definition::Firmware,
+    execution_record::{Execution, JobWait, Key, absence},
+    execution_status::Status,
+};
+use crate::{cluster::Release, device::DeviceRecord, query::version_order};
+
+/// Values of [`Execution::code`].
+const WRONG_TYPE: &str = "WRONG_DEVICE_TYPE";
+pub(super) const ALREADY_INSTALLED: &str = "ALREADY_INSTALLED";
+pub(super) const VERSION_CHANGED: &str = "VERSION_CHANGED";
+pub(super) const SUPERSEDED: &str = "SUPERSEDED";
+
+struct Skip {
+    code: &'static str,
+    reason: String,
+}
+
+impl Skip {
+    fn superseded(newer: &Execution) -> Self {
+        Self {
+            code: SUPERSEDED,
+            reason: format!("the newer rollout `{}` replaces this update", newer.name),
+        }
+    }
+
+    fn explain(self, execution: &mut Execution) {
+        if self.code == ALREADY_INSTALLED {
+            // A continuous rollout takes the device back if it returns to a lower version.
+            execution.before = Some(String::new());
+        }
+        execution.code = Some(self.code.to_owned());
+        execution.reason = Some(self.reason);
+    }
+}
+
+pub(super) fn running_version(record: &DeviceRecord) -> Option<&str> {
+    record.attributes.derived.first("firmware")
+}
+
+impl<'a> Batch<'a> {
+    /// Returns the firmware of an execution, unless its rollout ignores versions.
+    pub(super) fn checked_firmware(&self, key: &Key) -> Option<&'a Firmware> {
+        self.firmware(key).filter(|firmware| !firmware.is_forced)
+    }
+
+    /// Returns the open firmware jobs that compete with this one for its device.
+    fn other_updates(&self, key: &Key) -> Vec<&Execution> {
+        if self.checked_firmware(key).is_none() {
+            return Vec::new();
+        }
+        self.tracker
+            .open_of(&key.device)
+            .filter(|other| other.key != *key && self.checked_firmware(&other.key).is_some())
+            .collect()
+    }
+
+    pub(super) fn is_behind_other_update(&self, key: &Key) -> bool {
+        self.other_updates(key)
+            .iter()
+            .any(|other| other.status == Status::InProgress)
+    }
+
+    /// Hides a job that is being queued, until the result of the running update decides whether the device needs it.
+    pub(super) fn defer_behind_other_update(&self, execution: &mut Execution) {
+        if self.is_behind_other_update(&execution.key)
+            && self.context.store.oldest_release() >= Release::V0_4
+        {
+            execution.code = Some(JobWait::OtherUpdate.code().to_owned());
+        }
+    }
+
+    /// Returns the record of the device, if these rules apply to the execution.
+    fn record_to_check(&self, key: &Key) -> ReadResult<Option<Arc<DeviceRecord>>> {
+        if self
+            .rollout(key)
+            .is_none_or(|rollout| rollout.files.is_empty())
+        {
+            return Ok(None);
+        }
+        self.context.store.record(&key.device)
+    }
+
+    fn expect_version(&self, execution: &mut Execution, version: Option<&str>) {
+        if self.firmware(&execution.key).is_some() {
+            execution.before = Some(version.unwrap_or_default().to_owned());
+        }
+    }
+
+    /// Prepares a new execution. An early skip keeps the device out of the sizes of the stages.
+    pub(super) fn check_new_target(&self, execution: &mut Execution) -> ReadResult {
+        let Some(record) = self.record_to_check(&execution.key)? else {
+            return Ok(());
+        };
+        // The user did not choose to downgrade a device that joins a continuous rollout later.
+        let progress = execution
+            .key
+            .rollout()
+            .and_then(|id| self.tracker.progress.get(&id));
+        let is_initial = progress.is_none_or(|progress| progress.settled == 0);
+        self.expect_version(execution, running_version(&record).filter(|_| is_initial));
+
+        if let Some(skip) = self.find_skip(execution, &record)?
+            && (skip.code == WRONG_TYPE || self.other_updates(&execution.key).is_empty())
+        {
+            skip.explain(execution);
+            execution.status = Status::Skipped;
+        }
+        Ok(())
+    }
+
+    fn forget_replaced_device(&self, execution: &mut Execution, record: &DeviceRecord) {
+        if record.created_at > execution.updated_at
+            || execution.predates_device(record, self.context.now)
+        {
+            self.expect_version(execution, None);
+        }
+    }
+
+    /// Returns an execution to the waiting devices of a continuous rollout, unless it would be skipped again.
+    pub(super) fn rejoin(&mut self, execution: &mut Execution, is_replaced: bool) -> ReadResult {
+        let mut next = Execution {
+            reason: None,
+            code: None,
+            retries: (0, 0),
+            ..execution.clone()
+        };
+        if is_replaced {
+            next.before = None;
+            next.details.clear();
+        }
+        if let Some(record) = self.record_to_check(&next.key)? {
+            self.forget_replaced_device(&mut next, &record);
+            if self.find_skip(&next, &record)?.is_some() {
+                return Ok(());
+            }
+        }
+
+        *execution = next;
+        self.set_status(execution, Status::Waiting);
+        Ok(())
+    }
+
+    /// Skips a device whose turn has come, or returns `true`.
+    pub(super) fn check_release(&mut self, execution: &mut Execution) -> ReadResult<bool> {
+        let Some(record) = self.record_to_check(&execution.key)? else {
+            return Ok(true);
+        };
+        self.forget_replaced_device(execution, &record);
+        let skip = self.find_skip(execution, &record)?;
+
+        // A rollout back to the running version must also stop the update away from it.
+        if skip
+            .as_ref()
+            .is_none_or(|skip| skip.code == ALREADY_INSTALLED)
+        {
+            let others = self.other_updates(&execution.key).into_iter();
+            let queued = others.filter(|other| other.status == Status::Queued);
+            for mut older in queued.cloned().collect::<Vec<_>>() {
+                self.skip_job(&mut older, Skip::superseded(execution))?;
+            }
+        }
+        skip.map_or(Ok(true), |skip| {
+            self.skip_job(execution, skip).map(|()| false)
+        })
+    }
+
+    /// Applies the rules to a job that its device has not started.
+    pub(super) fn check_queued(
+        &mut self,
+        execution: &mut Execution,
+        record: &DeviceRecord,
+    ) -> ReadResult {
+        let is_deferred = execution.job_wait().is_some();
+        let was_absent = absence(record).is_some() && record.since <= execution.queued_at;
+        match self.find_skip(execution, record)? {
+            // Some agents install without `IN_PROGRESS`, and report the version before the result.
+            // A skip would give their place in the stage to another device.
+            Some(skip) if skip.code == ALREADY_INSTALLED && !is_deferred && !was_absent => {
+                let is_expired = execution
+                    .deadline
+                    .is_some_and(|deadline| deadline <= self.context.now);
+                if is_expired {
+                    self.succeed_unreported(execution)?;
+                }
+            },
+            Some(skip) => self.skip_job(execution, skip)?,
+            None if is_deferred && !self.is_behind_other_update(&execution.key) => {
+                execution.code = None;
+                self.expect_version(execution, running_version(record));
+                self.set_status(execution, Status::Queued);
+            },
+            None => {},
+        }
+        Ok(())
+    }
+
+    fn skip_job(&mut self, execution: &mut Execution, skip: Skip) -> ReadResult {
+        if execution.status.is_open() {
+            self.mark_obsolete(execution)?;
+        }
+        skip.explain(execution);
+        self.finish(execution, Status::Skipped);
+        Ok(())
+    }
+
+    fn find_skip(&self, execution: &Execution, record: &DeviceRecord) -> ReadResult<Option<Skip>> {
+        let key = &execution.key;
+        let Some(rollout) = self.rollout(key) else {
+            return Ok(None);
+        };
+        if let Some(reason) = rollout
+            .files
+            .type_mismatch(record.attributes.device_type.as_deref())
+        {
+            return Ok(Some(Skip {
+                code: WRONG_TYPE,
+                reason,
+            }));
+        }
+        let mut others = self.other_updates(key).into_iter();
+        if let Some(newer) = others.find(|other| other.key.rollout() > key.rollout()) {
+            return Ok(Some(Skip::superseded(newer)));
+        }
+
+        let Some((firmware, running)) = self.checked_firmware(key).zip(running_version(record))
+        else {
+            return Ok(None);
+        };
+        if self.is_behind_other_update(key) {
+            return Ok(None);
+        }
+        if !firmware.has_version(Some(running)) {
+            for (_, newer) in self.context.rollouts.by_id.after(Some(&rollout.id())) {
+                if let Some(update) = self.update_to(running, newer, key)? {
+                    return Ok(Some(Skip::superseded(&update)));
+                }
+            }
+        }
+        // A failed attempt may have changed the version, and a skip would hide that failure.
+        if execution.retries != (0, 0) {
+            return Ok(None);
+        }
+        self.compare_versions(execution, firmware, running)
+    }
+
+    fn compare_versions(
+        &self,
+        execution: &Execution,
+        firmware: &Firmware,
+        running: &str,
+    ) -> ReadResult<Option<Skip>> {
+        if firmware.has_version(Some(running)) {
+            let reason = format!("the device already runs version {running}");
+            return Ok(Some(Skip {
+                code: ALREADY_INSTALLED,
+                reason,
+            }));
+        }
+
+        let reason = match (execution.before.as_deref(), &firmware.version) {
+            (Some(""), Some(offered)) if version_order::compare(running, offered).is_gt() => {
+                format!("the device reported the newer version {running} after the rollout began")
+            },
+            (Some(before), _) if !before.is_empty() && !version_order::is_same(before, running) => {
+                format!(
+                    "the device changed from version {before} to {running} after the rollout began"
+                )
+            },
+            _ => return Ok(None),
+        };
+
+        // The newer rollout is the user's later decision, so it continues after an older one.
+        let key = &execution.key;
+        for older in self
+            .context
+            .rollouts
+            .iter()
+            .take_while(|other| Some(other.id()) < key.rollout())
+        {
+            if self.update_to(running, older, key)?.is_some() {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Skip {
+            code: VERSION_CHANGED,
+            reason,
+        }))
+    }
+
+    /// Returns the execution with which another rollout gave this version to the device.
+    fn update_to(
+        &self,
+        version: &str,
+        other: &Rollout,
+        key: &Key,
+    ) -> ReadResult<Option<Execution>> {
+        let firmware = other.definition.action.firmware();
+        if !firmware.is_some_and(|firmware| firmware.has_version(Some(version))) {
+            return Ok(None);
+        }
+        let execution = self.get(&Key::for_rollout(other.id(), key.device.clone()))?;
+        Ok(execution.filter(|execution| execution.number > 0))
+    }
+}

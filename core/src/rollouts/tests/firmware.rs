@@ -1,0 +1,384 @@
+//! Firmware jobs: versions, device types and files.
+
+use super::*;
+use crate::{
+    resource::{ChangeError, Kind::Artifact},
+    rollouts::{Availability, Observed, Step, next_step},
+};
+
+const SUCCEEDED: &str = r#"{"status":"SUCCEEDED"}"#;
+
+impl Fixture {
+    /// Starts with the artifacts `1`, `2` and `3`, which have these versions.
+    fn running(version: &str) -> Self {
+        let mut world = Self::new();
+        for version in ["1", "2", "3"] {
+            world.upload(version, version).unwrap();
+        }
+        world.report_version(version);
+        world
+    }
+
+    fn upload(&mut self, version: &str, digit: &str) -> Result<(), ChangeError> {
+        let spec = json!({"version": version, "size": 1, "sha256": digit.repeat(64)});
+        self.defined
+            .change(Artifact, version, Verb::Replace(spec.to_string()))
+    }
+
+    fn report_version(&mut self, version: &str) {
+        let fields = &mut self.rows.record.as_mut().unwrap().attributes.derived.fields;
+        fields.insert("firmware".to_owned(), vec![version.to_owned()]);
+        self.tracker
+            .on_activity(&d(), Activity::Record, self.defined.now);
+        self.advance(Duration::ZERO);
+    }
+
+    /// Creates a rollout without releasing the device.
+    fn prepare(&mut self, rollout: &str, spec: &Value) {
+        self.defined.put(rollout, spec).unwrap();
+        self.advance(Duration::ZERO);
+    }
+
+    fn install_next(&mut self, version: &str) {
+        let job = self.job("start-next", "");
+        assert_eq!(job["execution"]["jobDocument"]["version"], version);
+        self.report_version(version);
+        self.job(
+            &format!("{}/update", job["execution"]["jobId"].as_str().unwrap()),
+            SUCCEEDED,
+        );
+    }
+
+    /// Returns the status and the code that the API shows.
+    fn shown(&self, rollout: &str) -> String {
+        let id = self.rollouts.named(&name(rollout)).unwrap().id();
+        let mut execution = self.rows.executions[&Key::for_rollout(id, d())].clone();
+        self.rollouts.explain_wait(&mut execution);
+        let Some(code) = execution.code else {
+            return execution.status.to_string();
+        };
+        assert!(execution.reason.is_some(), "{code}");
+        format!("{} {code}", execution.status)
+    }
+
+    fn offered(&mut self) -> Value {
+        self.job("$next/get", "")["execution"]["jobId"].take()
+    }
+
+    /// Whether a persistent session would deliver the job.
+    fn is_announced(&self, rollout: &str) -> bool {
+        self.queued.iter().any(|message| {
+            serde_json::from_slice::<Value>(&message.payload).unwrap()["execution"]["jobId"]
+                == rollout
+        })
+    }
+}
+
+fn firmware(artifact: &str) -> Value {
+    json!({"action": {"firmware": {"artifact": artifact}}})
+}
+
+fn with_option(option: &str) -> Value {
+    json!({"action": {"firmware": {"artifact": "2", option: true}}})
+}
+
+fn plain_job(url: &str) -> Value {
+    json!({"action": {"job": {"document": {"url": url}}}})
+}
+
+fn continuous(query: &str) -> Value {
+    let mut spec = firmware("2");
+    spec["targets"] = json!({"query": query, "continuous": true});
+    spec
+}
+
+#[test]
+fn the_versions_at_the_start_and_at_the_release_decide_about_a_skip() {
+    for (at_start, at_release, expected) in [
+        ("1", "1.0", "queued"),
+        ("3", "3", "queued"),
+        ("2+7", "2+7", "queued"),
+        ("v2.0.0", "v2.0.0", "skipped ALREADY_INSTALLED"),
+        ("1", "2", "skipped ALREADY_INSTALLED"),
+        ("1", "3", "skipped VERSION_CHANGED"),
+        ("1", "1.0.1", "skipped VERSION_CHANGED"),
+        ("", "1", "queued"),
+        ("", "3", "skipped VERSION_CHANGED"),
+    ] {
+        let mut world = Fixture::running(at_start);
+        world.prepare("r", &firmware("2"));
+        world.report_version(at_release);
+        world.fail_over();
+        world.release("r");
+        assert_eq!(world.shown("r"), expected, "{at_start} {at_release}");
+        assert_eq!(world.is_announced("r"), expected == "queued");
+
+        world.start("forced", &with_option("force"));
+        assert_eq!(world.shown("forced"), "queued");
+    }
+}
+
+#[test]
+fn an_older_rollout_does_not_undo_a_newer_one() {
+    for is_finished in [false, true] {
+        let mut world = Fixture::running("1");
+        world.prepare("r", &firmware("2"));
+        world.start("hotfix", &firmware("3"));
+        if is_finished {
+            world.install_next("3");
+        }
+        world.release("r");
+        assert_eq!(world.shown("r"), "skipped SUPERSEDED");
+    }
+}
+
+#[test]
+fn a_newer_rollout_continues_after_an_older_one() {
+    let mut world = Fixture::running("1");
+    world.start("r", &firmware("2"));
+    world.prepare("next", &firmware("3"));
+    world.install_next("2");
+    world.release("next");
+    assert_eq!(world.offered(), "next");
+}
+
+#[test]
+fn a_device_that_missed_rollouts_gets_only_the_last() {
+    for (artifact, expected) in [("3", json!("last")), ("1", Value::Null)] {
+        let mut world = Fixture::running("1");
+        world.start("r", &firmware("2"));
+        world.start("last", &firmware(artifact));
+        assert_eq!(world.shown("r"), "skipped SUPERSEDED");
+        assert!(!world.is_announced("r"));
+        assert_eq!(world.offered(), expected);
+    }
+}
+
+#[test]
+fn a_downgrade_waits_for_the_result_of_the_running_update() {
+    for is_installed in [false, true] {
+        let mut world = Fixture::running("1");
+        world.start("r", &firmware("2"));
+        world.job("start-next", "");
+        world.start("back", &firmware("1"));
+        assert_eq!(world.shown("back"), "queued AWAITING_OTHER_UPDATE");
+
+        if is_installed {
+            world.install_next("2");
+        } else {
+            world.job("r/update", r#"{"status":"FAILED"}"#);
+            assert_eq!(world.shown("back"), "skipped ALREADY_INSTALLED");
+        }
+        assert_eq!(world.is_announced("back"), is_installed);
+    }
+}
+
+#[test]
+fn a_queued_job_is_withdrawn_when_the_version_changes_but_its_failure_counts() {
+    let mut world = Fixture::running("1");
+    world.start("r", &firmware("2"));
+    world.report_version("3");
+    assert_eq!(world.shown("r"), "skipped VERSION_CHANGED");
+    assert!(!world.is_announced("r"));
+
+    world.job("r/update", r#"{"status":"FAILED"}"#);
+    assert_eq!(world.shown("r"), "failed");
+}
+
+#[test]
+fn a_continuous_rollout_does_not_downgrade_a_device_that_joins_later() {
+    let mut world = Fixture::running("0.5");
+    world.prepare("r", &continuous("firmware:>0.9"));
+    for _ in 0..2 {
+        world.report_version("3");
+        assert_eq!(world.shown("r"), "skipped VERSION_CHANGED");
+    }
+    world.report_version("1");
+    assert_eq!(world.shown("r"), "waiting");
+}
+
+#[test]
+fn the_version_can_precede_the_status_of_a_job_that_was_never_started() {
+    for fetches_again in [false, true] {
+        let mut world = Fixture::running("1");
+        world.start("r", &continuous("firmware:<1.9"));
+        world.report_version("2.0.0");
+        assert_eq!(world.shown("r"), "queued");
+        if fetches_again {
+            assert_eq!(world.offered(), Value::Null);
+        }
+        assert_eq!(world.job("r/update", SUCCEEDED)["code"], Value::Null);
+        assert_eq!(world.shown("r"), "succeeded");
+    }
+}
+
+#[test]
+fn a_success_waits_a_bounded_time_for_the_version() {
+    for (version, expected) in [("2", "succeeded"), ("1", "failed")] {
+        let mut world = Fixture::running("1");
+        world.start("r", &firmware("2"));
+        world.job("r/update", SUCCEEDED);
+        world.fail_over();
+        world.advance(4 * MINUTE);
+        world.job("r/update", SUCCEEDED);
+        assert_eq!(world.shown("r"), "in progress AWAITING_VERSION");
+        assert_eq!(world.offered(), Value::Null);
+
+        world.report_version(version);
+        world.advance(MINUTE);
+        assert_eq!(world.shown("r"), expected);
+    }
+}
+
+#[test]
+fn a_confirmed_version_reaches_the_registry_despite_a_failover() {
+    let accepted = r#"{"status":"SUCCEEDED","statusDetails":{"reason":"accepted v2.0.0"}}"#;
+    for (spec, report, version) in [
+        (firmware("2"), accepted, "2.0.0"),
+        (with_option("trust_status"), SUCCEEDED, "2"),
+    ] {
+        let mut world = Fixture::running("1");
+        world.start("r", &spec);
+        world.job("r/update", report);
+        world.effects.clear();
+        world.fail_over();
+
+        let Some((key, Effect::Shadow(shadow, update))) = world.effects.pop() else {
+            panic!("no shadow update")
+        };
+        assert_eq!(shadow.name(), Some("registration"));
+        assert_eq!(
+            update,
+            json!({"state": {"reported": {"firmware_version": version}}}).to_string()
+        );
+        world.commit(|batch| {
+            batch
+                .record_effect_outcome(&key, EffectOutcome::Done)
+                .unwrap();
+        });
+        assert_eq!(world.shown("r"), "succeeded");
+    }
+}
+
+#[test]
+fn a_result_is_final_at_once_while_a_node_runs_0_3() {
+    let with_version = r#"{"status":"SUCCEEDED","statusDetails":{"version":"2"}}"#;
+    for (report, expected) in [(SUCCEEDED, "failed"), (with_version, "succeeded")] {
+        let mut world = Fixture::running("1");
+        world.rows.oldest_release = Some(Release::V0_3);
+        world.start("r", &firmware("2"));
+        world.job("r/update", report);
+        assert_eq!(world.shown("r"), expected);
+    }
+}
+
+#[test]
+fn device_types_apply_to_every_job_with_the_artifact() {
+    for (device_type, expected) in [
+        (Some("Door"), "queued"),
+        (Some("camera"), "skipped WRONG_DEVICE_TYPE"),
+        (None, "skipped WRONG_DEVICE_TYPE"),
+    ] {
+        let mut world = Fixture::running("1");
+        world.rows.record.as_mut().unwrap().attributes.device_type = device_type.map(str::to_owned);
+        world.start("queued", &firmware("2"));
+        let types = Verb::Merge(r#"{"device_types":["door","gate"]}"#.to_owned());
+        world.defined.change(Artifact, "2", types).unwrap();
+        world.advance(Duration::ZERO);
+        assert_eq!(world.shown("queued"), expected);
+
+        world.start("forced", &with_option("force"));
+        world.start("plain", &plain_job("${umbel:artifact:2}"));
+        assert_eq!([world.shown("forced"), world.shown("plain")], [expected; 2]);
+        let query = world
+            .rollouts
+            .named(&name("plain"))
+            .unwrap()
+            .files
+            .type_query()
+            .unwrap();
+        assert_eq!(world.rows.matches(&query, &d()), Ok(expected == "queued"));
+    }
+}
+
+#[test]
+fn a_rollout_accepts_only_its_pinned_file_after_a_forced_deletion() {
+    for spec in [firmware("2"), plain_job("${umbel:artifact:2}")] {
+        let mut world = Fixture::running("1");
+        world.start("r", &spec);
+        let deleted = world.defined.change(Artifact, "2", Verb::Delete);
+        assert!(matches!(deleted, Err(ChangeError::InUse { .. })));
+
+        world.defined.catalog.put(Artifact, &name("2"), None);
+        assert_eq!(world.offered(), Value::Null);
+        assert!(!world.is_announced("r"));
+        assert!(world.upload("2", "f").is_err());
+
+        world.upload("2", "2").unwrap();
+        world.advance(Duration::ZERO);
+        assert!(world.is_announced("r"));
+    }
+}
+
+#[test]
+fn a_started_job_of_an_aborted_rollout_does_not_get_another_file() {
+    let mut world = Fixture::running("1");
+    world.start("r", &firmware("2"));
+    world.job("start-next", "");
+    for operation in [
+        RolloutOperation::Abort(Cancel::Queued),
+        RolloutOperation::Finish,
+    ] {
+        world.defined.control(operation).unwrap();
+    }
+    world.defined.change(Artifact, "2", Verb::Delete).unwrap();
+    world.upload("2", "f").unwrap();
+    assert_eq!(world.offered(), Value::Null);
+    assert_eq!(world.shown("r"), "in progress FILE_UNAVAILABLE");
+}
+
+#[test]
+fn a_rollout_waits_for_its_file_and_for_the_key_of_its_urls() {
+    let no_file = Availability {
+        missing: [[0x22; 32]].into(),
+        lacks_url_key: false,
+    };
+    let no_key = Availability {
+        lacks_url_key: true,
+        ..Availability::default()
+    };
+    for (availability, cause) in [(no_file, "its file"), (no_key, "the key")] {
+        let mut world = Fixture::running("1");
+        world.prepare("r", &plain_job("${umbel:artifact:2}"));
+        world.rollouts = world.rollouts.with_availability(&availability);
+        world.release("r");
+        assert_eq!(world.shown("r"), "waiting");
+
+        let rollout = world.rollouts.named(&name("r")).unwrap();
+        let observed = Observed {
+            counts: world.rows.progress[&rollout.id()].counts,
+            is_settled: true,
+        };
+        let step = next_step(rollout, &observed, world.defined.now);
+        assert!(matches!(step, Step::Wait(reason) if reason.contains(cause)));
+
+        world.rollouts = world.rollouts.with_availability(&Availability::default());
+        world.release("r");
+        assert_eq!(world.offered(), "r");
+    }
+}
+
+#[test]
+fn a_job_with_a_placeholder_that_cannot_be_filled_is_rejected() {
+    let mut world = Fixture::running("1");
+    for url in [
+        "${umbel:artifact:9}",
+        "${umbel:artifact:2",
+        "${umbel:file:2}",
+        "${umbel:artifact:2?expires_in=8d}",
+        "${aws:iot:s3-presigned-url:file}",
+    ] {
+        assert!(world.defined.put("r", &plain_job(url)).is_err(), "{url}");
+    }
+    world.defined.put("r", &plain_job("${HOME}")).unwrap();
+}

@@ -1,0 +1,71 @@
+//! Determines whether devices could download the files that rollouts need.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+use umbel_core::{
+    artifacts::Artifact,
+    rollouts::{Availability, Rollouts, State},
+};
+
+use super::replication::ReadArtifact;
+use crate::{certificates::Vault as _, cluster::ClusterService};
+
+/// Short, because changes of rollouts wait for the probe while this node lacks a file.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Updates [`ArtifactStore::availability`](super::ArtifactStore::availability). Returns whether any rollout needs a file.
+pub(crate) async fn refresh(cluster: &ClusterService, rollouts: &Rollouts) -> bool {
+    let store = &cluster.0.artifacts;
+    let now = cluster.0.clock.shared();
+    let mut needed = BTreeMap::new();
+    for rollout in rollouts.iter() {
+        // Devices finish the jobs that they started before an abort.
+        if rollout.status.state != State::Done && !rollout.is_expired(now) {
+            needed.extend(
+                rollout
+                    .files
+                    .artifacts()
+                    .map(|artifact| (artifact.sha256, artifact)),
+            );
+        }
+    }
+
+    let probes: Vec<_> = needed
+        .values()
+        .map(|artifact| is_available(cluster, artifact))
+        .collect();
+    let results = join_all(probes).await;
+    let missing = needed
+        .keys()
+        .zip(results)
+        .filter_map(|(digest, exists)| (!exists).then_some(*digest));
+    let lacks_url_key = !needed.is_empty()
+        && store
+            .catalog
+            .upgrade()
+            .is_none_or(|catalog| catalog.known_sealing_key().is_none());
+
+    *store.availability.lock() = Availability {
+        missing: missing.collect(),
+        lacks_url_key,
+    };
+    !needed.is_empty()
+}
+
+/// One reachable replica is enough, because every other node fetches the file from it.
+async fn is_available(cluster: &ClusterService, artifact: &Artifact) -> bool {
+    if cluster.0.artifacts.has(artifact).await {
+        return true;
+    }
+    let last_byte = ReadArtifact {
+        digest: artifact.sha256,
+        offset: artifact.size - 1,
+        length: 1,
+    };
+    !cluster
+        .call_peers(last_byte, PROBE_TIMEOUT)
+        .await
+        .by_node
+        .is_empty()
+}

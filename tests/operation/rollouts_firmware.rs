@@ -1,0 +1,122 @@
+//! Firmware rollouts on one node: device types, URLs, lost files and alerts.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use umbel_tests::{Node, Session, TEST_TIMEOUT, eventually};
+
+use super::rollouts_absent::{connect, ctl, put, start, wait_for_execution};
+
+const NOTIFY_NEXT: &str = "$aws/things/door/jobs/notify-next";
+
+fn upload(node: &Node, options: &[&str]) {
+    let file = node.folder().join("door.bin").display().to_string();
+    fs::write(&file, "firmware").unwrap();
+    let command = ["artifact", "upload", "v2", &file, "--version", "2.1"];
+    ctl(node, &[&command[..], options].concat(), 0);
+}
+
+fn next_path(session: &mut Session) -> String {
+    let job: Value = serde_json::from_str(&session.message(TEST_TIMEOUT).unwrap().payload).unwrap();
+    let url = job["execution"]["jobDocument"]["url"].as_str().unwrap();
+    url.strip_prefix("https://fleet").unwrap().to_owned()
+}
+
+fn expiry(path: &str) -> u64 {
+    path.split(['=', '&']).nth(1).unwrap().parse().unwrap()
+}
+
+fn wait_for_alert(node: &Node, text: &str) {
+    eventually(format!("an alert contains {text}"), || {
+        let alerts = node.get("/api/v1/alerts?rule=rollouts-failing");
+        alerts["items"].to_string().contains(text).then_some(())
+    });
+}
+
+#[test]
+fn a_sleeping_device_gets_a_renewed_url_and_its_version_is_recorded() {
+    let node = Node::start();
+    for device in ["door", "camera"] {
+        put(
+            &node,
+            &format!("devices/{device}"),
+            &json!({"type": device}),
+        );
+    }
+    upload(&node, &["--device-type", "door"]);
+    let resume = || {
+        let mut session = Session::new("door").durable(3_600);
+        assert_eq!(session.try_open(node.at.mqtt), Some(0));
+        session
+    };
+    let mut door = resume();
+    door.subscribe(NOTIFY_NEXT, 1);
+    door.disconnect();
+
+    let firmware =
+        json!({"artifact": "v2", "download_origin": "https://fleet", "url_lifetime": "2h"});
+    let targets = json!({"devices": ["door", "camera"]});
+    start(
+        &node,
+        "r",
+        &json!({"targets": targets, "action": {"firmware": firmware}}),
+    );
+    wait_for_execution(&node, "r", "door", "queued");
+    assert!(ctl(&node, &["rollout", "status", "r"], 0).contains("WRONG_DEVICE_TYPE"));
+
+    // A renewal can lose a second to rounding.
+    let fresh = || {
+        expiry(&ctl(
+            &node,
+            &["artifact", "url", "v2", "--expires-in", "2h"],
+            0,
+        ))
+    };
+    let at_release = fresh();
+    eventually("two seconds pass", || {
+        (fresh() >= at_release + 2).then_some(())
+    });
+    let mut door = resume();
+    let path = next_path(&mut door);
+    assert!(expiry(&path) > at_release, "{path}");
+    assert_eq!(node.http("GET", &path, &[], b"").text(), "firmware");
+
+    let report = r#"{"status":"SUCCEEDED","statusDetails":{"reason":"accepted v2.1.0"}}"#;
+    door.publish("$aws/things/door/jobs/r/update", report);
+    assert_eq!(
+        node.get("/api/v1/devices/door")["firmware_version"],
+        "2.1.0"
+    );
+    assert_eq!(
+        node.get("/api/v1/rollouts/r/status")["counts"]["succeeded"],
+        1
+    );
+}
+
+#[test]
+fn a_lost_file_and_a_failure_without_a_gate_raise_an_alert() {
+    let node = Node::start();
+    let rule = json!({"spec": {"type": "rollout_failures", "every": "1s"}});
+    put(&node, "alert-rules/rollouts-failing", &rule);
+    put(&node, "devices/door", &json!({"type": "lock"}));
+    upload(&node, &["--device-type", "lock"]);
+    fs::remove_dir_all(node.folder().join("data/state/artifacts")).unwrap();
+
+    let action = json!({"firmware": {"artifact": "v2"}});
+    start(
+        &node,
+        "r",
+        &json!({"targets": {"devices": ["door"]}, "action": action}),
+    );
+    wait_for_alert(&node, "no reachable node has its file");
+    wait_for_execution(&node, "r", "door", "waiting");
+    eventually("the status has the reason", || {
+        ctl(&node, &["rollout", "status", "r"], 0).find("a new upload")
+    });
+
+    upload(&node, &[]);
+    assert!(ctl(&node, &["artifact", "list"], 0).contains("lock"));
+    wait_for_execution(&node, "r", "door", "queued");
+    connect(&node, "door").publish("$aws/things/door/jobs/r/update", r#"{"status":"FAILED"}"#);
+    wait_for_alert(&node, "has failed on 1 of 1");
+}
