@@ -6,6 +6,7 @@
 mod agent;
 pub mod console;
 mod demo;
+mod firmware;
 mod many;
 pub mod profiles;
 pub mod simulate;
@@ -42,6 +43,8 @@ pub struct Files {
     /// The CA directory.
     authority: PathBuf,
     sample: (PathBuf, PathBuf),
+    /// The section `[backup]` of all nodes. Empty without `--demo`.
+    backup_section: String,
     /// The profiles selected with `--profile`.
     pub profiles: profiles::SelectedProfiles,
 }
@@ -102,15 +105,31 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
     let config = folder.join("umbel.toml");
     let ports = (!args.any_port).then_some(0);
     let text = configuration(&folder.join("state"), &authority_folder, ports, "");
-    let text = text + &profiles.configuration(ports);
+    let backup_section = if args.demo {
+        prepare_backups(&folder)?
+    } else {
+        String::new()
+    };
+    let text = text + &profiles.configuration(ports) + &backup_section;
     fs::write(&config, text).with_context(|| config.display().to_string())?;
     Ok(Files {
         config,
         ca: authority_folder.join(CERTIFICATE_FILE),
         authority: authority_folder,
         sample,
+        backup_section,
         profiles,
     })
+}
+
+/// Creates the folder for the demo's backups, and returns their section of the configuration.
+fn prepare_backups(data: &Path) -> Result<String> {
+    let folder = data.join("backups");
+    fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
+    let folder = toml::Value::String(folder.display().to_string());
+    Ok(format!(
+        "\n[backup]\nfolder = {folder}\nevery = \"1h\"\nkeep = 2\n"
+    ))
 }
 
 /// Returns a UTF-8 path to the data directory, for the configuration file. Uses the relative path
@@ -310,4 +329,27 @@ fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
         one = first.at.mqtt.port(),
         other = last.at.mqtt.port(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_demo_schedules_backups_to_an_existing_folder() {
+        let data = tempfile::tempdir().unwrap();
+        let args = DevArgs {
+            data: data.path().into(),
+            nodes: 1,
+            devices: 0,
+            demo: true,
+            any_port: true,
+            ports_file: None,
+            names: Vec::new(),
+            profiles: Vec::new(),
+        };
+        let text = fs::read_to_string(prepare(&args).unwrap().config).unwrap();
+        let config: toml::Table = toml::from_str(&text).unwrap();
+        assert!(Path::new(config["backup"]["folder"].as_str().unwrap()).is_dir());
+    }
 }

@@ -7,7 +7,11 @@ use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Packet, Publish, QoS, 
 use serde_json::{Map, Value, json};
 use tokio::{task::JoinSet, time};
 
-use super::{agent, demo::Sensors};
+use super::{
+    agent,
+    demo::Sensors,
+    firmware::{Installer, Request},
+};
 
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,7 +69,9 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
     reports.set_missed_tick_behavior(time::MissedTickBehavior::Skip);
     let measure = |device: &Device, is_first| {
         let sensors = device.sensors.iter();
-        for (topic, body) in sensors.flat_map(|sensors| sensors.messages(&device.id, is_first)) {
+        for (topic, body) in sensors
+            .flat_map(|sensors| sensors.messages(&device.id, &device.firmware.version, is_first))
+        {
             publish(topic, body);
         }
     };
@@ -75,6 +81,9 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
         let told = tokio::select! {
             _ = reports.tick(), if is_connected => {
                 measure(device, false);
+                if let Some((topic, body)) = device.firmware.block_request().map(|request| device.address(request)) {
+                    publish(topic, body);
+                }
                 device.sensors.is_none().then(|| device.report())
             },
             event = next_event(&mut events) => match event {
@@ -95,7 +104,7 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
                 },
                 ClientEvent::Message(delta) if delta.topic == device.topic("update/delta") => device.apply_delta(&delta.payload),
                 ClientEvent::Message(message) => {
-                    if let Some((topic, answer)) = agent::respond(&device.id, &message.topic, &message.payload) {
+                    for (topic, answer) in device.respond(&message) {
                         publish(topic, answer);
                     }
                     None
@@ -132,6 +141,7 @@ async fn next_event(events: &mut EventLoop) -> ClientEvent {
 pub(super) struct Device {
     id: String,
     temperature: f64,
+    firmware: Installer,
     settings: Map<String, Value>,
     /// If set, the device sends telemetry instead of periodic shadow reports.
     sensors: Option<Sensors>,
@@ -142,6 +152,7 @@ impl Device {
         Self {
             id,
             temperature: rand::rng().random_range(15.0..25.0),
+            firmware: Installer::new("1.0.0"),
             settings: Map::new(),
             sensors: None,
         }
@@ -149,6 +160,7 @@ impl Device {
 
     pub(super) fn with_sensors(id: String, sensors: Sensors) -> Self {
         Self {
+            firmware: Installer::new(sensors.firmware()),
             sensors: Some(sensors),
             ..Self::new(id)
         }
@@ -160,6 +172,24 @@ impl Device {
             Box::pin(run_connection(self, *broker)).await;
             time::sleep(RECONNECT_DELAY).await;
         }
+    }
+
+    /// Returns the topics and payloads of the responses to a message.
+    fn respond(&mut self, message: &Publish) -> Vec<(String, Value)> {
+        let topic = message
+            .topic
+            .strip_prefix(&format!("$aws/things/{}/", self.id));
+        match topic.and_then(|topic| self.firmware.respond(topic, &message.payload)) {
+            Some(requests) => requests
+                .into_iter()
+                .map(|request| self.address(request))
+                .collect(),
+            None => Vec::from_iter(agent::respond(&self.id, &message.topic, &message.payload)),
+        }
+    }
+
+    fn address(&self, (topic, body): Request) -> (String, Value) {
+        (format!("$aws/things/{}/{topic}", self.id), body)
     }
 
     fn topic(&self, suffix: &str) -> String {
@@ -174,8 +204,7 @@ impl Device {
             "temperature".into(),
             json!((self.temperature * 10.0).round() / 10.0),
         );
-        let firmware = self.sensors.as_ref().map_or("1.0.0", Sensors::firmware);
-        reported.insert("firmware".into(), json!(firmware));
+        reported.insert("firmware".into(), json!(self.firmware.version));
         json!({ "state": { "reported": reported } })
     }
 

@@ -23,6 +23,8 @@ const REGISTRATION_CONCURRENCY: usize = 32;
 /// Fleet-wide report rate. Devices in a large fleet report less often.
 const REPORTS_PER_SECOND: usize = 200;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// An upload fails while nodes are still joining.
+const UPLOAD_ATTEMPTS: usize = 10;
 /// Delay between the last registration and the first outage.
 const FIRST_OUTAGE_AFTER: Duration = Duration::from_secs(15);
 /// Longer than the console's end-to-end tests may run, because several of them need the outage.
@@ -78,7 +80,10 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
             Box::pin(run_device(device, profile.fault, &brokers, has_uplink)).await;
         });
     }
-    sleep(FIRST_OUTAGE_AFTER).await;
+    tokio::join!(
+        sleep(FIRST_OUTAGE_AFTER),
+        Box::pin(upload_firmware(&client))
+    );
     loop {
         uplink.send_replace(false);
         sleep(OUTAGE).await;
@@ -124,6 +129,35 @@ async fn create_if_missing(client: &Client, kind: &str, name: &str, spec: Value)
         == 404
     {
         request_with_retry(client, Method::POST, &["api", "v1", kind], Some(&resource)).await;
+    }
+}
+
+/// Uploads an example artifact unless it exists.
+async fn upload_firmware(client: &Client) {
+    let artifact = ["api", "v1", "artifacts", "thermostat-2.2.0"];
+    if request_with_retry(client, Method::GET, &artifact, None)
+        .await
+        .status
+        != 404
+    {
+        return;
+    }
+
+    let path = [&artifact[..], &["content"]].concat();
+    let file = b"simulated thermostat firmware\n".repeat(4_000);
+    let query = [
+        ("version", "2.2.0".to_owned()),
+        ("sha256", umbel_pki::sha256_hex(&file)),
+        ("device_types", "thermostat".to_owned()),
+    ];
+    for attempt in 1..=UPLOAD_ATTEMPTS {
+        match client.upload(&path, &query, file.clone().into()).await {
+            Ok(_) => return,
+            Err(error) if attempt == UPLOAD_ATTEMPTS => {
+                tracing::warn!(?error, "cannot upload the demo's firmware");
+            },
+            Err(_) => sleep(RETRY_AFTER).await,
+        }
     }
 }
 

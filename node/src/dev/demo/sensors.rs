@@ -27,6 +27,7 @@ impl Sensors {
         }
     }
 
+    /// The version before any update.
     pub(in crate::dev) const fn firmware(&self) -> &'static str {
         self.profile.firmware()
     }
@@ -37,7 +38,12 @@ impl Sensors {
 
     /// Returns the topics and payloads to publish now. A device reports its firmware on connect,
     /// and its location whenever it moves.
-    pub(in crate::dev) fn messages(&self, device: &str, is_first: bool) -> Vec<(String, Value)> {
+    pub(in crate::dev) fn messages(
+        &self,
+        device: &str,
+        firmware: &str,
+        is_first: bool,
+    ) -> Vec<(String, Value)> {
         let mut messages = vec![(
             format!("umbel/devices/{device}/telemetry"),
             self.telemetry(),
@@ -45,7 +51,7 @@ impl Sensors {
         let moves = self.profile.model == Model::Tracker;
         if is_first || moves {
             let location = moves.then(|| json!({ "gps": self.profile.position(self.phase()) }));
-            let reported = json!({ "firmware_version": self.firmware(), "location": location });
+            let reported = json!({ "firmware_version": firmware, "location": location });
             messages.push((
                 format!("$aws/things/{device}/shadow/name/registration/update"),
                 json!({ "state": { "reported": reported } }),
