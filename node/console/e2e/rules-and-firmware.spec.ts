@@ -20,6 +20,7 @@ test('firmware is uploaded and becomes the action of a rollout', async ({ page, 
   const dialog = page.getByRole('dialog');
   await dialog.getByLabel('Name').fill('door-9');
   await dialog.getByLabel('Version').fill('9.0');
+  await dialog.getByLabel('Device type').fill('door');
   await dialog.getByLabel('File').setInputFiles({ name: 'door.bin', mimeType: '', buffer: Buffer.alloc(500_000, 1) });
   await dialog.getByRole('button', { name: 'Upload' }).click();
   await page.getByRole('region', { name: 'Versions in the fleet' }).getByRole('link', { name: 'Roll out' }).click();
@@ -27,5 +28,7 @@ test('firmware is uploaded and becomes the action of a rollout', async ({ page, 
   await dialog.getByRole('checkbox', { name: /^Save as a draft/ }).check();
   await dialog.getByRole('button', { name: 'Save draft' }).click();
   await expect(page).toHaveURL(/rollouts\/door-9/);
-  expect(await api.get('rollouts/door-9')).toMatchObject({ spec: { action: { firmware: { artifact: 'door-9' } } } });
+  expect(await api.get('rollouts/door-9')).toMatchObject({
+    spec: { targets: { query: 'type:door' }, action: { firmware: { artifact: 'door-9' } } },
+  });
 });

@@ -53,7 +53,7 @@ export const KINDS: Record<string, Kind> = {
     label: 'Firmware',
     singular: 'artifact',
     about: 'An artifact is a firmware file that a rollout installs on devices.',
-    columns: ['version', 'size'],
+    columns: ['version', 'device_types', 'size'],
     example: {},
     command: 'umbel ctl artifact upload door-2.1 door.bin --version 2.1',
   },

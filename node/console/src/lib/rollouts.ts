@@ -1,6 +1,7 @@
 /** Types of rollout specs, which the OpenAPI document leaves open, and labels for rollout states. */
 import type { Schemas } from './api';
 import { humanize } from './format';
+import { term } from './query';
 import type { Tone } from './ui';
 
 export type RolloutStatus = Schemas['RolloutStatus'];
@@ -11,6 +12,7 @@ export interface Gate {
   wait?: string;
   not_before?: string;
   offline?: { query: string; max: string };
+  alerts?: string[];
   webhook?: string;
   approval?: boolean;
 }
@@ -27,6 +29,30 @@ export interface RolloutSpec {
   stages?: Stage[];
   timeout?: string;
   draft?: boolean;
+}
+
+export interface ArtifactSpec {
+  version?: string;
+  device_types?: string[];
+}
+
+/** The query for the devices that can install an artifact. Empty if it names no types. */
+export function artifactTargets(spec?: ArtifactSpec): string {
+  return (spec?.device_types ?? []).map((type) => term('type', type)).join(' OR ');
+}
+
+/** Explains an execution's status. The node gives no reason for a normal wait. */
+export function executionReason(
+  { status, reason, code }: Pick<Schemas['Execution'], 'status' | 'reason' | 'code'>,
+  rollout: Pick<RolloutStatus, 'state' | 'waits_for'>,
+): string {
+  const given = reason ?? code;
+  if (given) return given;
+  if (status === 'queued' || status === 'sent') return 'waiting for the device to start';
+  if (status === 'failed' || status === 'rejected') return 'the device gave no reason';
+  if (status !== 'waiting') return '';
+  if (rollout.state === 'paused') return 'the rollout is paused';
+  return rollout.waits_for ? `the rollout is waiting for ${rollout.waits_for}` : 'not released yet';
 }
 
 export const FAILURES = ['failed', 'rejected', 'timed_out', 'expired'];
@@ -97,6 +123,7 @@ export function describeGate(gate: Gate = {}): string[] {
     gate.wait && `wait ${gate.wait}`,
     gate.not_before && `not before ${gate.not_before}`,
     gate.offline && `at most ${gate.offline.max} of ${gate.offline.query} offline`,
+    gate.alerts?.length && `no alert of ${gate.alerts.join(', ')}`,
     gate.webhook && 'webhook approval',
     gate.approval && 'manual approval',
   ].filter((one) => typeof one === 'string');

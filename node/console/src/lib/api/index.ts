@@ -39,7 +39,7 @@ export async function ok<T>(answer: Promise<{ data?: T; error?: unknown; respons
 }
 
 export interface RequestOptions {
-  query?: Record<string, string | number | boolean | null | undefined>;
+  query?: Record<string, string[] | string | number | boolean | null | undefined>;
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
@@ -49,7 +49,8 @@ export interface RequestOptions {
 export async function raw(method: string, path: string, options: RequestOptions = {}): Promise<Response> {
   const url = new URL(path, location.origin);
   for (const [name, value] of Object.entries(options.query ?? {})) {
-    if (value != null && value !== '') url.searchParams.set(name, String(value));
+    if (Array.isArray(value)) for (const item of value) url.searchParams.append(name, item);
+    else if (value != null && value !== '') url.searchParams.set(name, String(value));
   }
   // The browser sets a form's content type itself, including the boundary.
   const form = options.body instanceof FormData || options.body instanceof Blob ? options.body : undefined;

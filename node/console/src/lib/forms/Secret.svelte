@@ -2,7 +2,7 @@
 <script lang="ts">
   import { Button } from '../ui';
   import { STORED_SECRET } from './schema';
-  import { textOf } from './values';
+  import { textOf, validity } from './values';
 
   interface Props {
     label: string;
@@ -20,6 +20,8 @@
   const placeholder = $derived(
     !isStored ? '' : value === null ? 'Removed when you save' : 'Stored. Type to replace it.',
   );
+  // The node would keep the stored secret instead of saving this text.
+  const error = $derived(text === STORED_SECRET ? `A secret cannot be "${STORED_SECRET}". Choose another.` : undefined);
   const verb = $derived(value === null ? 'Keep' : 'Remove');
 
   function enter(next: string) {
@@ -32,7 +34,14 @@
   {#if multiline}
     <textarea class="mono grow" rows="3" spellcheck="false" {placeholder} bind:value={() => text, enter}></textarea>
   {:else}
-    <input class="grow" type="password" autocomplete="new-password" {placeholder} bind:value={() => text, enter} />
+    <input
+      class="grow"
+      type="password"
+      autocomplete="new-password"
+      {placeholder}
+      bind:value={() => text, enter}
+      {@attach validity(error)}
+    />
   {/if}
   {#if isStored}
     <Button aria-label="{verb} {label}" onclick={() => (value === null ? enter('') : onchange(null))}>{verb}</Button>

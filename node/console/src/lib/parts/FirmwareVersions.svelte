@@ -3,15 +3,19 @@
   import { api, ok } from '../api';
   import { partialCount } from '../format';
   import { load } from '../load.svelte';
-  import { term } from '../query';
+  import { allOf, term } from '../query';
+  import { artifactTargets, type ArtifactSpec } from '../rollouts';
   import { link } from '../router.svelte';
   import { session } from '../session.svelte';
   import { Button, Card, Loaded } from '../ui';
 
-  let { artifact }: { artifact?: string } = $props();
+  let { artifact, spec }: { artifact?: string; spec?: ArtifactSpec } = $props();
+
+  const targets = $derived(artifactTargets(spec));
 
   const counts = load(
-    (signal) => ok(api.GET('/api/v1/devices/counts', { params: { query: { by: 'firmware' } }, signal })),
+    (signal) =>
+      ok(api.GET('/api/v1/devices/counts', { params: { query: { by: 'firmware', q: targets || undefined } }, signal })),
     { every: 10 },
   );
 </script>
@@ -28,11 +32,13 @@
   <Loaded of={counts}>
     {#snippet children({ items, others, without, missing_shards })}
       <table class="table">
-        <thead><tr><th>Version</th><th class="num">Devices</th></tr></thead>
+        <thead><tr><th>Version</th><th class="num">Devices{targets && ` (${targets})`}</th></tr></thead>
         <tbody>
           {#each items as { value, count } (value)}
             <tr>
-              <th scope="row"><a href={link.devices(term('firmware', value))}>{value}</a></th><td class="num">
+              <th scope="row"><a href={link.devices(allOf(targets, term('firmware', value)))}>{value}</a></th><td
+                class="num"
+              >
                 {partialCount(count, missing_shards)}
               </td>
             </tr>

@@ -42,7 +42,9 @@
     </div>
     <RoleChoice legend="Limit to roles (default: all roles of the user)" bind:roles />
     <div class="fields">
-      <Field label="Limit to devices (query)"><input bind:value={devices} class="mono" placeholder="site:hq" /></Field>
+      <Field label="Limit to devices (query)">
+        <input bind:value={devices} class="mono" placeholder="Default: all devices" />
+      </Field>
       <Field label="Expires">
         <select bind:value={days}>
           <option value={7}>in a week</option><option value={90}>in 90 days</option><option value={365}>

@@ -107,14 +107,19 @@
             <input
               required
               {list}
-              placeholder="reboot"
+              placeholder="Example: reboot"
               autocomplete="off"
               autocapitalize="off"
               bind:value={form.name}
             />
           </Field>
           <Field label="Payload (optional)">
-            <input class="mono" placeholder={'{"mode": "night"}'} spellcheck="false" bind:value={form.payload} />
+            <input
+              class="mono"
+              placeholder={'Example: {"mode": "night"}'}
+              spellcheck="false"
+              bind:value={form.payload}
+            />
           </Field>
           <Field label="Expires after">
             <select bind:value={form.expires}>

@@ -45,7 +45,13 @@
     {onclose}
   >
     <Field label="Name" required hint="The device ID and MQTT client ID. It cannot be changed." error={id && nameError}>
-      <input bind:value={name} placeholder="door-7" autocomplete="off" autocapitalize="off" spellcheck="false" />
+      <input
+        bind:value={name}
+        placeholder="Example: door-7"
+        autocomplete="off"
+        autocapitalize="off"
+        spellcheck="false"
+      />
     </Field>
     <div class="fields">
       {#each ['type', 'site'] as const as field (field)}

@@ -81,7 +81,10 @@
             {#if session.scope('rules') === '*'}<RuleCounters {name} />{/if}
             <RuleTest spec={resource.spec} />
           {/if}
-          {#if kinds === 'artifacts' && session.may('devices')}<FirmwareVersions artifact={name} />{/if}
+          {#if kinds === 'artifacts' && session.may('devices')}<FirmwareVersions
+              artifact={name}
+              spec={resource.spec}
+            />{/if}
           {#if kinds === 'sinks'}<SinkState {name} />{/if}
           {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || ((kinds === 'channels' || kinds === 'sinks') && mayWrite)}<ResourceTest
               {kinds}

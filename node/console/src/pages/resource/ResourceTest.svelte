@@ -51,8 +51,12 @@ Tests a stream, profile, template, channel or sink. Only the tests of channels a
       <Field label="Payload"><textarea bind:value={text} rows="3" class="mono" spellcheck="false"></textarea></Field>
     {:else if kinds === 'templates'}
       <Field label="Device parameters">
-        <textarea bind:value={text} rows="3" class="mono" spellcheck="false" placeholder={'{"SerialNumber": "1"}'}
-        ></textarea>
+        <textarea
+          bind:value={text}
+          rows="3"
+          class="mono"
+          spellcheck="false"
+          placeholder={'Example: {"SerialNumber": "1"}'}></textarea>
       </Field>
     {/if}
     <div class="row">

@@ -4,12 +4,13 @@
   import { count, humanize } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Pager from '$lib/parts/Pager.svelte';
-  import { FAILURES, executionTone, sum } from '$lib/rollouts';
+  import { FAILURES, executionReason, executionTone, sum, type RolloutStatus } from '$lib/rollouts';
   import { link, router } from '$lib/router.svelte';
   import { Card, Loaded, Status, Time } from '$lib/ui';
 
-  let { name, counts = {} }: { name: string; counts?: Record<string, number> } = $props();
+  let { name, rollout }: { name: string; rollout: RolloutStatus } = $props();
 
+  const counts = $derived(rollout.counts ?? {});
   const failures = $derived(sum(counts, FAILURES));
   const which = $derived(router.param('status') || (failures > 0 ? 'failures' : 'all'));
   const executions = load(
@@ -51,7 +52,7 @@
                   <a class="truncate" title={one.device} href={link.device(one.device)}>{one.device}</a>
                 </th>
                 <td><Status tone={executionTone(one.status)} label={humanize(one.status)} /></td>
-                <td class="reason"><bdi>{one.reason ?? one.code}</bdi></td>
+                <td class="reason"><bdi>{executionReason(one, rollout)}</bdi></td>
                 <td class="muted wide-only"><Time at={one.updated_at} /></td>
               </tr>
             {/each}

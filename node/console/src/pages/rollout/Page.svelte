@@ -84,7 +84,7 @@
       {/if}
 
       <div class="grid">
-        <Executions {name} {counts} />
+        <Executions {name} rollout={status} />
         <div class="stack">
           <Card title="Plan">
             {#snippet actions()}
@@ -104,6 +104,14 @@
                     </a>
                   {:else}<code>{JSON.stringify(spec.action[status.action])}</code>{/if}
                 </dd>
+                {#each status.artifacts ?? [] as artifact (artifact.name)}
+                  <dt>Artifact</dt>
+                  <dd>
+                    <a href={link.resource('artifacts', artifact.name)}>{artifact.name}</a>, version
+                    <bdi>{artifact.version}</bdi>, SHA-256
+                    <code title={artifact.sha256}>{artifact.sha256.slice(0, 12)}…</code>
+                  </dd>
+                {/each}
                 {#if spec.targets.query}
                   <dt>Targets</dt>
                   <dd>

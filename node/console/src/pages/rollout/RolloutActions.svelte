@@ -61,8 +61,12 @@
       skip_absent: chosen === 'skip' || undefined,
     };
     await ok(api.POST(`/api/v1/rollouts/{name}/${order}`, { params: { path: { name: status.name } }, body }));
-    reason = '';
     onchange();
+  }
+
+  /** Pause and Resume have no dialog, so they must not send the input of an earlier one. */
+  function close() {
+    [asked, reason, force] = [undefined, '', false];
   }
 
   // Pause must take one click, and resume evaluates the gate again, so neither asks for confirmation.
@@ -103,13 +107,15 @@
         : undefined}
     disabled={trial.loading}
     onsubmit={() => send(order)}
-    onclose={() => (asked = undefined)}
+    onclose={close}
   >
     <p>{CONFIRMATIONS[order][1]}</p>
     <AffectedDevices {trial} atMost={order !== 'start'} />
-    <Field label="Reason" hint="Optional. Shown in the rollout's history.">
-      <input bind:value={reason} maxlength="256" />
-    </Field>
+    <!-- A skip adds no history entry unless it also resumes the rollout. -->
+    {#if order !== 'skip' || is('paused')}
+      <Field label="Reason" hint="Optional. Shown in the rollout's history.">
+        <input bind:value={reason} maxlength="256" />
+      </Field>{/if}
     {#if order === 'abort'}<label class="row">
         <input type="checkbox" bind:checked={force} /> Also cancel executions that are in progress
       </label>{/if}

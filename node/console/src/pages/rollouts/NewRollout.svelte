@@ -8,7 +8,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   import DocumentEditor from '$lib/forms/DocumentEditor.svelte';
   import { load } from '$lib/load.svelte';
   import AffectedDevices from '$lib/parts/AffectedDevices.svelte';
-  import { rolloutName } from '$lib/rollouts';
+  import { artifactTargets, rolloutName, type ArtifactSpec } from '$lib/rollouts';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { confirmation, dryRun } from '$lib/dry-run';
@@ -31,11 +31,15 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   const configurations = load(async (signal) =>
     session.may('configurations') ? catalog.all<ConfigurationSpec>('configurations', signal) : [],
   );
-  const artifacts = load(async (signal) => (session.may('artifacts') ? catalog.all('artifacts', signal) : []));
+  const artifacts = load(async (signal) =>
+    session.may('artifacts') ? catalog.all<ArtifactSpec>('artifacts', signal) : [],
+  );
 
   let what = $state<keyof typeof ACTIONS>(router.param('artifact') ? 'firmware' : 'configuration');
   let artifact = $state(router.param('artifact'));
-  let query = $state(router.param('q'));
+  let trustsStatus = $state(false);
+  /** Unset until the user chooses targets. */
+  let typedQuery = $state(router.param('q') || undefined);
   let configuration = $state(router.param('configuration'));
   let version = $state(router.param('version'));
   let command = $state('');
@@ -50,6 +54,8 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   );
 
   const chosen = $derived(configurations.value?.find((one) => one.name === configuration));
+  const image = $derived(what === 'firmware' ? artifacts.value?.find((one) => one.name === artifact)?.spec : undefined);
+  const query = $derived(typedQuery ?? artifactTargets(image));
   const suggested = $derived(
     rolloutName(what === 'configuration' && version ? `${configuration}-${version}` : what, opened),
   );
@@ -66,7 +72,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
       case 'job':
         return contentError ? undefined : { document: content };
       case 'firmware':
-        return artifact ? { artifact } : undefined;
+        return artifact ? { artifact, trust_status: trustsStatus || undefined } : undefined;
       case 'renew_certificate':
         return {};
     }
@@ -74,7 +80,8 @@ The form for a typical rollout. For schedules, rates and other gates, users save
 
   function spec(): object | undefined {
     const members = action();
-    if (!members) return undefined;
+    // The wrong firmware can make a device unusable, so it never defaults to all devices.
+    if (!members || (what === 'firmware' && !query)) return undefined;
     return {
       targets: { query: query || '*' },
       action: { [what]: members },
@@ -130,9 +137,24 @@ The form for a typical rollout. For schedules, rates and other gates, users save
         </select>
       </Field>
     {:else if what === 'command'}
-      <Field label="Command"><input bind:value={command} required placeholder="reboot" spellcheck="false" /></Field>
+      <Field label="Command">
+        <input bind:value={command} required placeholder="Example: reboot" spellcheck="false" />
+      </Field>
     {/if}
   </div>
+  {#if image?.device_types?.length}
+    <p class="muted">
+      Version <bdi>{image.version}</bdi>, only for <bdi>{image.device_types.join(', ')}</bdi>. The rollout skips other
+      types, and devices that already run this version.
+    </p>
+  {:else if image}
+    <p class="notice warn">This artifact names no device types. Target only devices that can run it.</p>
+  {/if}
+  {#if what === 'firmware'}
+    <label class="row">
+      <input type="checkbox" bind:checked={trustsStatus} /> Accept a success without a version, for agents that report none
+    </label>
+  {/if}
   {#if what === 'shadow' || what === 'job'}
     <DocumentEditor
       bind:value={content}
@@ -140,15 +162,18 @@ The form for a typical rollout. For schedules, rates and other gates, users save
       label={what === 'job' ? 'Job document' : 'Desired state'}
     />
   {/if}
-  <Field label="Targets" hint="Leave empty to target all devices.">
-    <QueryBar eager label="Targets" value={query} onsubmit={(typed) => (query = typed)} />
+  <Field
+    label="Targets"
+    hint={what === 'firmware' ? 'Required. Enter * for all devices.' : 'Leave empty to target all devices.'}
+  >
+    <QueryBar eager label="Targets" value={query} onsubmit={(typed) => (typedQuery = typed)} />
   </Field>
   <StageForm bind:rows />
   <div class="fields">
-    <Field label="Name"><input bind:value={called} placeholder={suggested} spellcheck="false" /></Field>
-    <Field label="Timeout per device"><input bind:value={timeout} placeholder="no timeout" /></Field>
+    <Field label="Name"><input bind:value={called} placeholder="Default: {suggested}" spellcheck="false" /></Field>
+    <Field label="Timeout per device"><input bind:value={timeout} placeholder="Default: none" /></Field>
     <Field label="Expires after" hint="How long to wait for an offline device.">
-      <input bind:value={expires} placeholder={what === 'command' ? '24h' : 'never'} />
+      <input bind:value={expires} placeholder="Default: {what === 'command' ? '24h' : 'never'}" />
     </Field>
   </div>
   <label class="row">

@@ -35,7 +35,9 @@
 <table aria-label="Stages">
   <thead>
     <tr>
-      <th>#</th><th>Total devices</th><th>Max. failed</th><th>Delay</th><th>Approval</th>
+      <th>#</th><th>Total devices</th><th>Max. failed</th><th title="A duration, such as 30m or 1h">Delay</th><th>
+        Approval
+      </th>
       <td>
         <Button
           small
@@ -60,14 +62,18 @@
             aria-label="Size of stage {at + 1}"
             required
             readonly={isLast}
-            placeholder="10 or 25%"
+            placeholder="Example: 10 or 25%"
           />
         </td>
         {#if at > 0}
           <td>
-            <input bind:value={row.maxFailed} aria-label="Failures allowed before stage {at + 1}" placeholder="0%" />
+            <input
+              bind:value={row.maxFailed}
+              aria-label="Failures allowed before stage {at + 1}"
+              placeholder="Default: 0%"
+            />
           </td>
-          <td><input bind:value={row.wait} aria-label="Wait before stage {at + 1}" placeholder="1h" /></td>
+          <td><input bind:value={row.wait} aria-label="Wait before stage {at + 1}" placeholder="Default: none" /></td>
           <td><input bind:checked={row.approval} type="checkbox" aria-label="Approval before stage {at + 1}" /></td>
         {:else}
           <td colspan="3" class="muted">starts immediately</td>

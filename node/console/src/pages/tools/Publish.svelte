@@ -19,7 +19,7 @@
       <input
         class="mono"
         required
-        placeholder="umbel/devices/lamp/telemetry"
+        placeholder="Example: umbel/devices/lamp/telemetry"
         autocapitalize="off"
         spellcheck="false"
         bind:value={message.topic}
@@ -29,7 +29,7 @@
       <textarea
         class="mono"
         rows="5"
-        placeholder={'{"temperature": 21.5}'}
+        placeholder={'Example: {"temperature": 21.5}'}
         spellcheck="false"
         bind:value={message.payload}></textarea>
     </Field>
