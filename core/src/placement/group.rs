@@ -184,7 +184,13 @@ impl<'a> PlanningPass<'a> {
             .leader_candidates(row, seen)
             .filter(|node| !self.observed.is_unhealthy(*node))
             .filter(|node| is_unhealthy || self.observed.cuts(*node) < cuts);
-        let Some(to) = fit.min_by_key(|node| (self.observed.cuts(*node), load(node))) else {
+        let Some(to) = fit.min_by_key(|node| {
+            (
+                self.observed.cuts(*node),
+                self.is_drained(*node),
+                load(node),
+            )
+        }) else {
             return false;
         };
         if self.rescues < self.limits.rescues_max {
@@ -199,7 +205,8 @@ impl<'a> PlanningPass<'a> {
         true
     }
 
-    /// Moves leadership off a draining node. Returns whether that takes precedence.
+    /// Moves leadership off a draining node, unless that adds cut links. Returns whether
+    /// that takes precedence.
     fn replace_draining_leader(
         &mut self,
         shard: ShardId,
@@ -213,6 +220,10 @@ impl<'a> PlanningPass<'a> {
         let Some(to) = self.successor(row, seen) else {
             return false;
         };
+        if self.is_drained(seen.leader) && self.observed.cuts(to) > self.observed.cuts(seen.leader)
+        {
+            return false;
+        }
         self.transfer(shard, seen, to);
         true
     }
@@ -226,13 +237,20 @@ impl<'a> PlanningPass<'a> {
             (
                 self.observed.is_unhealthy(*node),
                 self.observed.cuts(*node),
+                self.is_drained(*node),
                 is_other,
                 leads(node),
             )
         })
     }
 
-    /// Returns the eligible new leaders, in assignment order.
+    fn is_drained(&self, node: NodeId) -> bool {
+        self.map.nodes.get(&node).is_some_and(Node::is_drained)
+    }
+
+    /// Returns the eligible new leaders, in assignment order. A drained node is eligible if it has fewer
+    /// cut links than the leader. That includes the meta group, whose leader must reach both ends of a
+    /// cut to move their shards.
     fn leader_candidates<'s>(
         &'s self,
         row: &'s Assignment,
@@ -240,9 +258,13 @@ impl<'a> PlanningPass<'a> {
     ) -> impl Iterator<Item = NodeId> + use<'s, 'a> {
         let others = row.replicas.iter().chain(&seen.voters).copied();
         others.filter(move |node| {
-            let state = self.map.nodes.get(node).map(|node| node.state);
+            let is_active = self.map.nodes.get(node).is_some_and(Node::is_active);
+            let bridges_cut = self.is_drained(*node)
+                && row.replicas.contains(node)
+                && !self.observed.is_unhealthy(*node)
+                && self.observed.cuts(*node) < self.observed.cuts(seen.leader);
             *node != seen.leader
-                && state == Some(NodeState::Active)
+                && (is_active || bridges_cut)
                 && seen.voters.contains(node)
                 && seen.caught_up.contains(node)
                 && self.observed.is_up(*node)

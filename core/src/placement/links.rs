@@ -177,15 +177,22 @@ impl LinkTracker {
 }
 
 impl LinkStatus {
-    /// Returns the cuts that shard owners should avoid. No shard moves for the sake of a drained node,
-    /// or of a pure gateway that gives up its clients.
-    pub fn cuts_for_placement(&self, map: &ClusterMap) -> BTreeSet<Link> {
+    /// Counts for each node the peers that it could not serve as a leader. No shard moves for the sake
+    /// of a drained node, or of a pure gateway that gives up its clients.
+    pub fn cuts_for_placement(&self, map: &ClusterMap) -> BTreeMap<NodeId, usize> {
         let owners = active_nodes(map, |roles| roles.shards);
         let vacated = &gateways_to_vacate(map, &self.cuts, &owners) - &owners;
         let serving = &active_nodes(map, |_| true) - &vacated;
-        let mut cuts = self.cuts.clone();
-        cuts.retain(|link| link.ends().iter().all(|end| serving.contains(end)));
-        cuts
+
+        let mut counts = BTreeMap::new();
+        for [one, other] in self.cuts.iter().map(|link| link.ends()) {
+            for (node, peer) in [(one, other), (other, one)] {
+                if serving.contains(&peer) {
+                    *counts.entry(node).or_default() += 1;
+                }
+            }
+        }
+        counts
     }
 }
 
@@ -196,7 +203,7 @@ fn active_nodes(map: &ClusterMap, has_role: fn(Roles) -> bool) -> BTreeSet<NodeI
     nodes.map(|(id, _)| id).collect()
 }
 
-pub(super) fn count_cuts(cuts: &BTreeSet<Link>, node: NodeId) -> usize {
+fn count_cuts(cuts: &BTreeSet<Link>, node: NodeId) -> usize {
     cuts.iter().filter_map(|link| link.peer_of(node)).count()
 }
 

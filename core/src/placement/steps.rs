@@ -5,11 +5,7 @@ use std::{
     time::Duration,
 };
 
-use super::{
-    group::PlanningPass,
-    links::{Link, count_cuts},
-    target::Target,
-};
+use super::{group::PlanningPass, target::Target};
 use crate::{
     cluster::{ClusterMap, NodeState, Rebuild},
     ids::{NodeId, ShardId},
@@ -80,14 +76,14 @@ pub struct Observed {
     pub nodes: BTreeMap<NodeId, ObservedNode>,
     /// The groups whose leader has reported.
     pub groups: BTreeMap<ShardId, ObservedGroup>,
-    /// The links that direct checks have confirmed as cut.
-    pub cut_links: BTreeSet<Link>,
+    /// See [`LinkStatus::cuts_for_placement`](super::LinkStatus::cuts_for_placement).
+    pub cut_links: BTreeMap<NodeId, usize>,
 }
 
 impl Observed {
-    /// Counts the running nodes that have no link to this one.
+    /// Counts the serving nodes that have no link to this one.
     pub(super) fn cuts(&self, node: NodeId) -> usize {
-        count_cuts(&self.cut_links, node)
+        self.cut_links.get(&node).copied().unwrap_or_default()
     }
 
     /// Returns whether a node is reachable.

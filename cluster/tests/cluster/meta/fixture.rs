@@ -42,7 +42,7 @@ pub(crate) struct Node {
     pub(crate) shards: Arc<Shards>,
     pub(crate) meta: Arc<Meta>,
     _owners: Arc<Owners>,
-    _control: Arc<Control>,
+    pub(crate) control: Arc<Control>,
 }
 
 pub(crate) struct TestCluster {
@@ -198,7 +198,7 @@ impl TestCluster {
             shards,
             meta,
             _owners: owners,
-            _control: control,
+            control,
         };
         self.nodes.insert(id, running);
     }

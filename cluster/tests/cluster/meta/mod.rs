@@ -8,6 +8,7 @@
 
 mod catalog;
 mod fixture;
+mod links;
 mod repair;
 mod revocations;
 

@@ -7,7 +7,7 @@ use crate::{
     cluster::{ClusterMap, NodeState},
     ids::{NodeId, ShardId},
     placement::{
-        Limits, Link, LinkCheck, LinkReport, LinkStatus, LinkTracker, Observed, ObservedGroup,
+        Limits, LinkCheck, LinkReport, LinkStatus, LinkTracker, Observed, ObservedGroup,
         ObservedNode, Partition, Step, next_steps,
     },
 };
@@ -145,56 +145,75 @@ fn a_node_is_isolated_only_if_the_others_may_have_a_quorum() {
     assert_eq!(partition(5, &[3, 4, 5], &[ShardId(0)]), None);
 }
 
-#[test]
-fn ownership_moves_to_the_node_that_all_reach_until_the_link_returns() {
-    let map = cluster(3);
-    let shard = ShardId(0);
-    let steps = |leader, cuts: &[Link]| {
-        let node = ObservedNode {
-            up: true,
-            since: Duration::MAX,
-            ..ObservedNode::default()
-        };
-        let group = ObservedGroup {
-            leader: NodeId(leader),
-            voters: map.shards[&shard].voters(),
-            learners: none(),
-            joint: false,
-            caught_up: map.shards[&shard].voters(),
-            stable: Duration::MAX,
-        };
-        let observed = Observed {
-            nodes: map.nodes.keys().map(|id| (*id, node.clone())).collect(),
-            groups: [(shard, group)].into(),
-            cut_links: cuts.iter().copied().collect(),
-        };
-        next_steps(&map, &BTreeMap::new(), &observed, &Limits::default())
+/// Returns the node to which `leader` must transfer both groups, if any.
+fn next_leader(map: &ClusterMap, leader: u64, cuts: &[(u64, u64)]) -> Option<u64> {
+    let node = ObservedNode {
+        up: true,
+        since: Duration::MAX,
+        ..ObservedNode::default()
     };
-    let transfer = |from, to| {
-        [Step::Transfer {
-            leader: NodeId(from),
-            shard,
-            to: NodeId(to),
-        }]
+    let group = ObservedGroup {
+        leader: NodeId(leader),
+        voters: map.nodes.keys().copied().collect(),
+        learners: none(),
+        joint: false,
+        caught_up: map.nodes.keys().copied().collect(),
+        stable: Duration::MAX,
+    };
+    let observed = Observed {
+        nodes: map.nodes.keys().map(|id| (*id, node.clone())).collect(),
+        groups: map.shards.keys().map(|id| (*id, group.clone())).collect(),
+        cut_links: after_a_minute(map, leader, &check_with(cuts)).cuts_for_placement(map),
     };
 
-    let cut = [Link::new(NodeId(1), NodeId(2))];
-    assert_eq!(steps(1, &cut), transfer(1, 3));
-    assert_eq!(steps(2, &cut), transfer(2, 3));
-    assert_eq!(steps(3, &cut), []);
-    assert_eq!(steps(3, &[]), transfer(3, 1));
+    let steps = next_steps(map, &BTreeMap::new(), &observed, &Limits::default());
+    match steps.as_slice() {
+        [] => None,
+        [Step::Transfer { to, .. }, Step::Transfer { to: other, .. }] if to == other => Some(to.0),
+        _ => panic!("{steps:?}"),
+    }
+}
+
+fn with_third_drained(nodes: u64) -> ClusterMap {
+    let mut map = cluster(nodes);
+    map.nodes.get_mut(&NodeId(3)).expect("a member").state = NodeState::Drained;
+    map
+}
+
+#[test]
+fn ownership_moves_to_the_node_that_all_reach_until_the_link_returns() {
+    for map in [cluster(3), with_third_drained(3)] {
+        assert_eq!(next_leader(&map, 1, &[(1, 2)]), Some(3));
+        assert_eq!(next_leader(&map, 2, &[(1, 2)]), Some(3));
+        assert_eq!(next_leader(&map, 3, &[(1, 2)]), None);
+        assert_eq!(next_leader(&map, 3, &[]), Some(1));
+    }
+}
+
+#[test]
+fn a_drained_node_leads_only_if_no_active_node_is_as_well_connected() {
+    let map = with_third_drained(4);
+    assert_eq!(next_leader(&map, 1, &[(1, 2)]), Some(4));
+    assert_eq!(next_leader(&map, 3, &[(1, 2)]), Some(4));
+    assert_eq!(
+        next_leader(&with_third_drained(3), 1, &[(1, 2), (3, 2)]),
+        None
+    );
 }
 
 #[test]
 fn no_shard_moves_for_a_drained_node_or_a_gateway_that_gives_up_its_clients() {
     let whole = cluster(4);
     let status = after_a_minute(&whole, 3, &check_with(&[(4, 1), (4, 2)]));
-    assert_eq!(status.cuts_for_placement(&whole).len(), 2);
+    assert_eq!(status.cuts_for_placement(&whole).len(), 3);
     for (state, has_shards) in [(NodeState::Drained, true), (NodeState::Active, false)] {
         let mut map = whole.clone();
         let node = map.nodes.get_mut(&NodeId(4)).expect("a member");
         node.state = state;
         node.profile.roles.shards = has_shards;
-        assert!(status.cuts_for_placement(&map).is_empty());
+        assert_eq!(
+            status.cuts_for_placement(&map),
+            BTreeMap::from([(NodeId(4), 2)])
+        );
     }
 }

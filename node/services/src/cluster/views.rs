@@ -186,6 +186,9 @@ impl ClusterObservation {
         }
         let stage = match node.state {
             Stage::Draining => Some("its shards and clients are moving to other nodes".to_owned()),
+            Stage::Drained if self.leads_across_cut(id) => {
+                Some("it is drained, but leads in place of nodes with a cut link".to_owned())
+            },
             Stage::Drained => Some("it is drained and owns nothing".to_owned()),
             Stage::Leaving => Some(LEAVING_MESSAGE.to_owned()),
             Stage::Joining | Stage::Active | Stage::Removed => None,

@@ -100,7 +100,9 @@ impl ClusterObservation {
             }
         }
         if groups.is_empty() {
-            return None;
+            return self.leads_across_cut(node).then(|| {
+                format!("node {node} is drained, but leads in place of nodes with a cut link: restore the link that `umbel ctl node list` shows")
+            });
         }
 
         let advice = match unhealthy.first() {
@@ -116,7 +118,16 @@ impl ClusterObservation {
         ))
     }
 
-    /// Explains why a drain would move groups to owners that are cut from each other.
+    /// Returns whether a drained node leads a group while a link is cut.
+    pub(super) fn leads_across_cut(&self, node: NodeId) -> bool {
+        let leads = |shard: &ShardId| self.owner(*shard).is_some_and(|(owner, _)| owner == node);
+        !self.cut_links.is_empty()
+            && self.map.nodes.get(&node).is_some_and(Node::is_drained)
+            && self.map.shards.keys().any(leads)
+    }
+
+    /// Explains why a drain could not finish: the node would lose its clients, but keep the groups
+    /// whose other replicas are cut from each other.
     pub(crate) fn drain_blocker(&self, node: NodeId) -> Option<String> {
         let is_connected = |nodes: &BTreeSet<NodeId>| self.largest_following(nodes) == nodes.len();
         let mut groups = BTreeSet::new();

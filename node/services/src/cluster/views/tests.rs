@@ -392,3 +392,20 @@ fn the_only_node_that_reaches_both_ends_of_a_cut_link_cannot_be_drained() {
     scene.map.nodes.get_mut(&NodeId(3)).unwrap().state = Stage::Drained;
     assert_eq!(blocked(&scene), [false; 3]);
 }
+
+#[test]
+fn a_drained_node_that_leads_across_a_cut_link_is_not_safe_to_stop() {
+    let mut scene = Fixture::healthy();
+    scene.map.nodes.get_mut(&NodeId(1)).unwrap().state = Stage::Drained;
+    // With the second set of cuts, the quorum would survive the stop.
+    for cuts in [vec![(2, 3)], vec![(2, 4), (3, 4)]] {
+        let mut observation = scene.world();
+        observation.cut_links.extend(
+            cuts.into_iter()
+                .map(|(one, other)| (NodeId(one), NodeId(other))),
+        );
+        let node = &observation.nodes()[0];
+        assert!(!node.safe_to_stop);
+        assert!(node.why.concat().contains("cut link"), "{:?}", node.why);
+    }
+}
