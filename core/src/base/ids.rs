@@ -4,7 +4,7 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// An invalid identifier. `kind` names the type of identifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -131,6 +131,11 @@ text_id!(
 );
 
 impl ClientId {
+    /// Returns a hash that is the same in every release, so that it can be stored.
+    pub fn stable_hash(&self, seed: u64) -> u64 {
+        xxh3_64_with_seed(self.as_str().as_bytes(), seed)
+    }
+
     /// Converts the ID if it is also a valid device ID.
     pub fn as_device(&self) -> Option<DeviceId> {
         check(

@@ -13,7 +13,7 @@ pub struct Limits {
     /// Half-open connections per source address.
     pub half_open_per_address_max: usize,
     /// Idle time after which a half-open connection may be evicted for a new one.
-    pub half_open_patience: Duration,
+    pub half_open_idle_timeout: Duration,
     /// Time from accept to a complete CONNECT, PROXY header, TLS and WebSocket handshake not counted.
     pub connect_timeout: Duration,
     /// Bytes a client may send before its CONNECT is complete.
@@ -38,7 +38,7 @@ impl Default for Limits {
             connections_max: 16_384,
             half_open_max: 4_096,
             half_open_per_address_max: 1_024,
-            half_open_patience: Duration::from_secs(2),
+            half_open_idle_timeout: Duration::from_secs(2),
             connect_timeout: Duration::from_secs(30),
             connect_bytes_max: 64 * 1024,
             handshake_timeout: Duration::from_mins(1),

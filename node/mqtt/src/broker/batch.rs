@@ -9,7 +9,7 @@ use super::{
     common::Common,
     delivery::Delivery,
     mailbox::{EnqueueResult, Mailbox},
-    origin::Origin,
+    receipts::{DeliveryReceipt, Origin, ReceiptRow},
     retry::RetryPolicy,
     rows,
     ticket::{Outcome, Pending, start},
@@ -27,8 +27,11 @@ pub(crate) trait Queues: Send + Sync + 'static {
     /// Proposes rows in the term in which this node loaded the shard's durable sessions.
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt;
 
-    /// Reports the commit outcome of rows: committed, failed or unknown.
-    fn settle(&self, rows: Vec<Row>, outcome: Result<(), ProposeError>);
+    /// Reports the commit outcome of rows: committed, failed or unknown. `receipt_slot` names
+    /// the receipt in the same proposal.
+    fn settle(&self, rows: Vec<Row>, receipt_slot: Option<u16>, outcome: Result<(), ProposeError>);
+
+    fn common(&self) -> &Common;
 }
 
 /// A queued message of one session, identified by its sequence number.
@@ -56,27 +59,35 @@ struct Group {
 pub(crate) struct Batch {
     /// `None` during shutdown.
     queues: Option<Arc<dyn Queues>>,
-    patience: RetryPolicy,
+    policy: RetryPolicy,
     origin: Option<Origin>,
+    /// The message needs several proposals in one shard.
+    is_split: bool,
     groups: Vec<Group>,
     proposed: Vec<(ShardId, Pending)>,
 }
 
 impl Batch {
-    pub(crate) const fn new(queues: Option<Arc<dyn Queues>>, patience: RetryPolicy) -> Self {
+    pub(crate) const fn new(queues: Option<Arc<dyn Queues>>, policy: RetryPolicy) -> Self {
         Self {
             queues,
-            patience,
+            policy,
             origin: None,
+            is_split: false,
             groups: Vec::new(),
             proposed: Vec::new(),
         }
     }
 
-    /// Stores the message's origin in its rows.
-    pub(crate) const fn with_origin(mut self, origin: Option<Origin>) -> Self {
-        self.origin = origin;
+    /// Records which sessions get the message, for its retries.
+    pub(crate) const fn with_receipts(mut self, origin: Origin) -> Self {
+        self.origin = Some(origin);
         self
+    }
+
+    /// Marks the batch as one of several slices of its message.
+    pub(crate) const fn mark_split(&mut self) {
+        self.is_split = true;
     }
 
     /// Offers a message to a session and collects its row, if it needs one. The caller handles a
@@ -128,7 +139,7 @@ impl Batch {
 
     fn add(&mut self, mailbox: &Arc<Mailbox>, (sequence, cost): (u64, usize), delivery: Delivery) {
         let (shard, term) = (mailbox.shard(), mailbox.term());
-        let row = rows::encode_queued(&delivery, self.origin);
+        let row = rows::encode_queued(&delivery);
         let bytes = row.len();
         let write = Write::put(
             Table::Queue,
@@ -152,6 +163,7 @@ impl Batch {
         };
         if let Some(index) = known.filter(is_full) {
             let group = self.groups.swap_remove(index);
+            self.is_split = true;
             self.propose(group);
         } else if let Some(group) = known.and_then(|index| self.groups.get_mut(index)) {
             group.bytes += bytes;
@@ -186,10 +198,32 @@ impl Batch {
         self.proposed
     }
 
-    fn propose(&mut self, group: Group) {
+    fn add_receipt(&self, common: &Common, group: &mut Group) -> Option<ReceiptRow> {
+        let origin = self.origin?;
+        let is_stored = common.stores_retry_state();
+        // A receipt in memory helps only if a part of the shard's rows can fail.
+        if !is_stored && !self.is_split {
+            return None;
+        }
+
+        let clients = group.rows.iter().map(|row| row.mailbox.client());
+        let receipt = DeliveryReceipt {
+            origin,
+            is_split: self.is_split,
+            sessions: clients.map(|client| origin.session_hash(client)).collect(),
+        };
+        common
+            .receipts
+            .reserve(group.shard, group.term, receipt, |write| {
+                group.writes.extend(is_stored.then_some(write));
+            })
+    }
+
+    fn propose(&mut self, mut group: Group) {
         let Some(queues) = self.queues.clone() else {
             return;
         };
+        let receipt = self.add_receipt(queues.common(), &mut group);
         let Group {
             shard,
             term,
@@ -197,10 +231,10 @@ impl Batch {
             rows,
             ..
         } = group;
-        let again = self.patience.retries().then(|| writes.clone());
-        let receipt = queues.propose(shard, term, writes);
+        let again = self.policy.retries().then(|| writes.clone());
+        let proposal = queues.propose(shard, term, writes);
         let committed = start(Box::pin(async move {
-            let mut outcome = receipt.await;
+            let mut outcome = proposal.await;
             if let Some(writes) = again {
                 let mut tries = RetryPolicy::attempts();
                 while outcome == Err(ProposeError::Busy) && tries.next().is_some() {
@@ -208,7 +242,15 @@ impl Batch {
                     outcome = queues.propose(shard, term, writes.clone()).await;
                 }
             }
-            queues.settle(rows, outcome);
+
+            let receipt_slot = receipt.as_ref().map(|receipt| receipt.slot);
+            if let Some(receipt) = receipt {
+                queues
+                    .common()
+                    .receipts
+                    .settle(shard, term, receipt, outcome);
+            }
+            queues.settle(rows, receipt_slot, outcome);
             Outcome::from(outcome)
         }));
         self.proposed.push((shard, committed));

@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use umbel_actors::ports::Clock;
 use umbel_core::{
+    cluster::Release,
     ids::{ClientId, ShardId},
     time::Timestamp,
 };
@@ -20,6 +21,7 @@ use super::{
     mailbox::Summaries,
     peers::Peers,
     provisioning::Provisioning,
+    receipts::Receipts,
     reject::RejectionLimits,
     resend::Resends,
 };
@@ -32,6 +34,7 @@ pub(crate) struct Common {
     pub(crate) nodes: Arc<dyn Nodes>,
     pub(crate) peers: Arc<dyn Peers>,
     pub(super) rejections: RejectionLimits,
+    pub(super) receipts: Receipts,
     pub(super) resends: Resends,
     pub(crate) tracer: Tracer,
     pub(super) summaries: Summaries,
@@ -54,6 +57,7 @@ impl Common {
         Self {
             bounds: config.bounds(),
             summaries: Summaries::new(ledger.shards()),
+            receipts: Receipts::new(ledger.shards()),
             tracer: Tracer::new(Arc::clone(&clock)),
             config,
             ledger,
@@ -103,6 +107,11 @@ impl Common {
     /// Returns whether this node can never have peers.
     pub(crate) const fn is_standalone(&self) -> bool {
         self.is_alone
+    }
+
+    /// Returns whether to store the rows with which the next owner of a shard recognizes a retry.
+    pub(crate) fn stores_retry_state(&self) -> bool {
+        !self.is_alone && self.nodes.oldest_release() >= Release::V0_4
     }
 
     /// Returns the cluster-wide time.

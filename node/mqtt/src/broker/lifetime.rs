@@ -15,7 +15,7 @@ use umbel_core::{
 };
 
 /// A receive time at most this far in the future is normal clock skew between nodes.
-const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(1);
+pub(super) const CLOCK_SKEW_TOLERANCE: Duration = Duration::from_secs(1);
 
 /// Tracks the largest offset of the wall clock from the monotonic clock.
 #[derive(Debug, Default)]

@@ -8,6 +8,13 @@ use super::ticket::Outcome;
 /// After a reconnect, it would send its messages to all other recipients again.
 pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_mins(10);
 
+/// Distinguishes the first write of a retained message from a retry, which must not replace a newer one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Attempt {
+    First,
+    Retry,
+}
+
 /// The reaction to a busy shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
@@ -33,6 +40,15 @@ impl RetryPolicy {
     /// Returns whether the broker retries while a shard is busy.
     pub(crate) const fn retries(self) -> bool {
         matches!(self, Self::WhileBusy | Self::Will)
+    }
+
+    /// Returns the attempt with which the retained write of a routed message starts.
+    pub(crate) const fn retain_attempt(self) -> Attempt {
+        if matches!(self, Self::RetainOnly) {
+            Attempt::Retry
+        } else {
+            Attempt::First
+        }
     }
 
     /// Maps the failures after which a message waits for its shard to [`Outcome::Unavailable`].
@@ -81,8 +97,8 @@ impl RetryPolicy {
     }
 
     /// Converts the flag in another node's request.
-    pub(crate) const fn from_retry_flag(is_patient: bool) -> Self {
-        if is_patient {
+    pub(crate) const fn from_retry_flag(should_retry: bool) -> Self {
+        if should_retry {
             Self::WhileBusy
         } else {
             Self::Never

@@ -19,15 +19,12 @@ use umbel_storage::{
     codec::{self, CodecError},
 };
 
-use super::{delivery::Delivery, mailbox::Options, origin::Origin};
+use super::{delivery::Delivery, mailbox::Options, receipts::ReceiptRow};
 
 const FORMAT: u8 = 1;
 
 /// Format of a queued message with its shared subscription. The first release cannot read it.
 const FORMAT_SHARED: u8 = 2;
-
-/// Format of a queued message with its origin. Since 0.4.
-const FORMAT_WITH_ORIGIN: u8 = 3;
 
 /// Format of a retained message with its publisher's epoch. The first release cannot read it.
 const FORMAT_WITH_EPOCH: u8 = 2;
@@ -107,6 +104,27 @@ pub(crate) fn decode_generation(bytes: &[u8]) -> Result<u64, CodecError> {
     decoded(bytes)
 }
 
+/// The key of a receipt in the queue table. Like the generation, it has no client ID. Since 0.4.
+pub(crate) fn receipt_key(slot: u16) -> Vec<u8> {
+    let [high, low] = slot.to_be_bytes();
+    vec![SEPARATOR, high, low]
+}
+
+pub(crate) fn receipt(row: &ReceiptRow) -> Write {
+    Write::put(Table::Queue, receipt_key(row.slot), encoded(&row.receipt))
+}
+
+/// Returns `None` if a row of the queue table is not a readable receipt.
+pub(crate) fn decode_receipt(key: &[u8], value: &[u8]) -> Option<ReceiptRow> {
+    let &[SEPARATOR, high, low] = key else {
+        return None;
+    };
+    Some(ReceiptRow {
+        slot: u16::from_be_bytes([high, low]),
+        receipt: decoded(value).ok()?,
+    })
+}
+
 fn key(client: &ClientId, rest: &[u8]) -> Vec<u8> {
     let client = client.as_str().as_bytes();
     let mut key = Vec::with_capacity(client.len() + 1 + rest.len());
@@ -134,7 +152,7 @@ pub(crate) fn identifier(rest: &[u8]) -> Option<NonZeroU16> {
     NonZeroU16::new(u16::from_be_bytes(rest.try_into().ok()?))
 }
 
-pub(crate) fn encode_queued(delivery: &Delivery, origin: Option<Origin>) -> Vec<u8> {
+pub(crate) fn encode_queued(delivery: &Delivery) -> Vec<u8> {
     let queued = QueuedRef {
         message: &delivery.message,
         qos: delivery.qos,
@@ -142,16 +160,15 @@ pub(crate) fn encode_queued(delivery: &Delivery, origin: Option<Origin>) -> Vec<
         subscription_ids: &delivery.subscription_ids,
         released: delivery.released,
     };
-    match (&delivery.share, origin) {
-        (Some(share), _) => encoded_as(
+    match &delivery.share {
+        Some(share) => encoded_as(
             FORMAT_SHARED,
             &SharedRef {
                 queued,
                 filter: share.filter.as_str(),
             },
         ),
-        (None, Some(origin)) => encoded_as(FORMAT_WITH_ORIGIN, &(queued, origin)),
-        (None, None) => encoded(&queued),
+        None => encoded(&queued),
     }
 }
 
@@ -179,30 +196,18 @@ pub fn queued_message(key: &[u8], value: &[u8]) -> Option<Arc<Message>> {
 }
 
 pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, CodecError> {
-    decode_queued_with_origin(sequence, bytes).map(|(delivery, _)| delivery)
-}
-
-pub(crate) fn decode_queued_with_origin(
-    sequence: u64,
-    bytes: &[u8],
-) -> Result<(Delivery, Option<Origin>), CodecError> {
-    let (row, share, origin) = match codec::split_format(bytes)? {
-        (FORMAT_WITH_ORIGIN, body) => {
-            let (queued, origin): (Queued, Origin) = codec::decode_body(body)?;
-            (queued, None, Some(origin))
-        },
+    let (row, share) = match codec::split_format(bytes)? {
         (FORMAT_SHARED, body) => {
             let Shared { queued, filter } = codec::decode_body(body)?;
             let filter = Filter::parse(&filter, &Limits::default()).ok();
             (
                 queued,
                 filter.map(|filter| Box::new(Arc::new(filter).into())),
-                None,
             )
         },
-        _ => (decoded::<Queued>(bytes)?, None, None),
+        _ => (decoded::<Queued>(bytes)?, None),
     };
-    let delivery = Delivery {
+    Ok(Delivery {
         sequence,
         message: row.message.into(),
         qos: row.qos,
@@ -210,8 +215,7 @@ pub(crate) fn decode_queued_with_origin(
         subscription_ids: row.subscription_ids,
         released: row.released,
         share,
-    };
-    Ok((delivery, origin))
+    })
 }
 
 pub(crate) fn encode_subscription(options: Options) -> Vec<u8> {
@@ -281,15 +285,9 @@ mod tests {
     use std::sync::Arc;
 
     use bytes::Bytes;
-    use umbel_core::{
-        ids::{NodeId, SessionEpoch},
-        message::Properties,
-        time::Timestamp,
-    };
-    use umbel_storage::Boot;
+    use umbel_core::{ids::SessionEpoch, message::Properties, time::Timestamp};
 
     use super::*;
-    use crate::broker::peers::routes::MessageId;
 
     fn message() -> Message {
         Message {
@@ -301,6 +299,7 @@ mod tests {
             received_at: Timestamp::from_millis(1_000),
             epoch: SessionEpoch::default(),
             cause: None,
+            is_logged: false,
             expires_at: Some(Timestamp::from_millis(2_000)),
             properties: Some(Box::new(Properties {
                 payload_is_utf8: Some(true),
@@ -324,8 +323,8 @@ mod tests {
             share: None,
         };
         let queued = "0103612f620568656c6c6f020101026d65fbe80301fbd0070101010104746578740001013701016b0176010001fb2c0100";
-        assert_eq!(hex::encode(encode_queued(&delivery, None)), queued);
-        let back = decode_queued(9, &encode_queued(&delivery, None)).expect("decodes");
+        assert_eq!(hex::encode(encode_queued(&delivery)), queued);
+        let back = decode_queued(9, &encode_queued(&delivery)).expect("decodes");
         assert_eq!(
             (back.message.as_ref(), back.qos, back.sequence),
             (&message(), Qos::AtLeastOnce, 9)
@@ -333,24 +332,12 @@ mod tests {
         assert_eq!(back.subscription_ids, delivery.subscription_ids);
         assert_eq!(back.share, None);
 
-        let id = MessageId {
-            boot: Boot(5),
-            count: 6,
-        };
-        let origin = Some(Origin::new(&message(), NodeId(4), id));
-        let row = encode_queued(&delivery, origin);
-        assert_eq!(hex::encode(&row), format!("03{}fbe803040506", &queued[2..]));
-        assert_eq!(
-            decode_queued_with_origin(9, &row).expect("decodes").1,
-            origin
-        );
-
         let filter = Filter::parse("$share/g/a", &Limits::default()).expect("valid");
         let shared = Delivery {
             share: Some(Box::new(Arc::new(filter).into())),
             ..delivery
         };
-        let row = encode_queued(&shared, None);
+        let row = encode_queued(&shared);
         let text = "0a2473686172652f672f61";
         assert_eq!(hex::encode(&row), format!("02{}{text}", &queued[2..]));
         assert_eq!(decode_queued(9, &row).expect("decodes").share, shared.share);

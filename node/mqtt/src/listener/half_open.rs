@@ -82,7 +82,7 @@ impl HalfOpen {
         Self(Arc::new(Mutex::new(Table {
             max: limits.half_open_max,
             per_address_max: limits.half_open_per_address_max,
-            idle_timeout: limits.half_open_patience,
+            idle_timeout: limits.half_open_idle_timeout,
             next_id: 0,
             entries: HashMap::new(),
             all: Group::default(),
@@ -283,7 +283,7 @@ mod tests {
         HalfOpen::new(&Limits {
             half_open_max: max,
             half_open_per_address_max: per_address,
-            half_open_patience: IDLE_TIMEOUT,
+            half_open_idle_timeout: IDLE_TIMEOUT,
             ..Limits::default()
         })
     }

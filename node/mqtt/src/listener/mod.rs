@@ -158,8 +158,8 @@ impl<G: Admission> Listeners<G> {
     }
 
     /// Stops accepting and disconnects all clients (MQTT 5: 0x8B), spread over `window`. Then waits
-    /// up to `patience` for their sessions to close.
-    pub async fn drain(self, window: Duration, patience: Duration) {
+    /// up to `close_timeout` for their sessions to close.
+    pub async fn drain(self, window: Duration, close_timeout: Duration) {
         self.stop.cancel();
         for accept in self.loops {
             // A loop that panicked has stopped too.
@@ -170,7 +170,7 @@ impl<G: Admission> Listeners<G> {
         tracing::info!(open, window_secs = window.as_secs(), "draining connections");
         self.edge.registry.drain(window).await;
         self.tasks.close();
-        if timeout(patience, self.tasks.wait()).await.is_err() {
+        if timeout(close_timeout, self.tasks.wait()).await.is_err() {
             tracing::warn!(
                 left = self.tasks.len(),
                 "timed out waiting for connections to close"

@@ -90,7 +90,7 @@ impl Connections {
             return asked;
         }
         let request = shadow_request(&message);
-        let patience = match (is_patient, author) {
+        let policy = match (is_patient, author) {
             (true, Author::Trusted) => RetryPolicy::Bridge,
             (true, _) => RetryPolicy::NeverLegacyClient,
             (false, _) => RetryPolicy::Never,
@@ -98,7 +98,7 @@ impl Connections {
         let Some((device, request)) = request else {
             self.common.extensions.stream_file(&message);
             let executed = self.handle_execution_message(&message);
-            let routed = self.routing.route_from(message, author, patience);
+            let routed = self.routing.route_from(message, author, policy);
             let stored = match executed {
                 Some(executed) => routed.and(executed),
                 None => routed,
@@ -109,7 +109,7 @@ impl Connections {
         // Only the router retries a rule's request. A later retry could overwrite a newer state.
         let is_rule = matches!(author, Author::Rule(..));
         let is_patient = is_patient || is_rule;
-        let routed = self.routing.route_from(message, author, patience);
+        let routed = self.routing.route_from(message, author, policy);
         if admission.is_rejected {
             self.reject_shadow_request(&device, &request, &asked);
             return routed.holding(admission).and(Pending::Ready(Outcome::Done));

@@ -97,7 +97,7 @@ pub struct Deliver {
     /// Delivery to a device's subscriptions to its own topics.
     pub own: OwnTopicScope,
     /// Retry while a shard is busy.
-    pub is_patient: bool,
+    pub should_retry: bool,
 }
 
 /// A message for one member of a shared group.
@@ -112,7 +112,7 @@ pub struct Pick {
     /// Offline durable sessions are eligible too.
     pub absent_too: bool,
     /// Retry while a shard is busy.
-    pub is_patient: bool,
+    pub should_retry: bool,
 }
 
 /// A request for a page of retained messages.
@@ -180,7 +180,7 @@ pub enum RouteRequest {
     Retain {
         message: Arc<Message>,
         /// Retry while a shard is busy.
-        is_patient: bool,
+        should_retry: bool,
     },
     /// Lists retained messages.
     RetainedPage(RetainedPageRequest),
@@ -192,7 +192,7 @@ pub enum RouteRequest {
     RetainFrom {
         message: Arc<Message>,
         /// Retry while a shard is busy.
-        is_patient: bool,
+        should_retry: bool,
         /// The epoch of the publishing connection.
         epoch: SessionEpoch,
     },
@@ -206,6 +206,14 @@ pub enum RouteRequest {
     RetainedPages(Vec<RetainedPageRequest>),
     /// Polls a delivery that is [in progress](RouteResponse::InProgress). Since release 0.4.
     AwaitDelivery(MessageId),
+    /// Like [`Self::RetainFrom`], but never replaces a newer message of any client. Since release 0.4.
+    RetainAgain {
+        message: Arc<Message>,
+        /// Retry while a shard is busy.
+        should_retry: bool,
+        /// The epoch of the publishing connection, or zero.
+        epoch: SessionEpoch,
+    },
 }
 
 /// The result of a delivery.

@@ -15,7 +15,6 @@ use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::yield_now};
 use umbel_core::{
-    cluster::Release,
     ids::{ClientId, ShardId},
     message::{Message, Qos},
     quota::TRUSTED_PUBLISHER,
@@ -26,7 +25,7 @@ use super::{Routing, router::Receiver};
 use crate::broker::{
     delivery::cost,
     metrics::{self, DropReason},
-    origin::Origin,
+    receipts::Origin,
     retry::RetryPolicy,
     ticket::{Completer, Outcome, Pending, Ticket},
 };
@@ -154,11 +153,34 @@ struct DeferredFanOut {
     routing: Arc<Routing>,
     message: Arc<Message>,
     policy: RetryPolicy,
-    origin: Option<Origin>,
+    origin: Origin,
     is_broadcast: bool,
 }
 
 impl Routing {
+    /// Removes the durable sessions that an earlier attempt has reached.
+    pub(super) fn skip_delivered(
+        &self,
+        message: &Message,
+        origin: Origin,
+        receivers: &mut Vec<Receiver>,
+    ) {
+        let mut by_shard = BTreeMap::new();
+        receivers.retain(|receiver| {
+            let mailbox = &receiver.mailbox;
+            if !mailbox.is_durable() {
+                return true;
+            }
+            let delivered = by_shard
+                .entry(mailbox.shard())
+                .or_insert_with(|| self.common.receipts.sessions(mailbox.shard(), origin));
+            // A subscription with QoS 0 is in no receipt, and gets only the first attempt.
+            delivered.is_empty()
+                || needs_row(message, receiver)
+                    && !delivered.contains(&origin.session_hash(mailbox.client()))
+        });
+    }
+
     /// Queues a message for local sessions, before this returns unless it is or follows a broadcast.
     pub(super) fn enqueue_all(
         self: &Arc<Self>,
@@ -167,13 +189,6 @@ impl Routing {
         policy: RetryPolicy,
         origin: Origin,
     ) -> Enqueued {
-        let stores_origin = !self.common.is_standalone()
-            && receivers
-                .iter()
-                .any(|receiver| needs_row(message, receiver))
-            && self.common.nodes.oldest_release() >= Release::V0_4;
-        let origin = stores_origin.then_some(origin);
-
         let is_broadcast = is_broadcast(message, &receivers);
         if is_broadcast || !receivers.is_empty() && self.broadcasts.blocks(message) {
             let fan_out = DeferredFanOut {
@@ -190,7 +205,7 @@ impl Routing {
             };
             return fan_out.start(receivers);
         }
-        let mut batch = self.batch(policy).with_origin(origin);
+        let mut batch = self.batch(policy).with_receipts(origin);
         for receiver in receivers {
             self.enqueue_for(message, receiver, &mut batch);
         }
@@ -283,7 +298,10 @@ impl DeferredFanOut {
 
     /// Fails if a session has moved since the lookup, so that its next owner gets the message.
     fn enqueue(&self, receivers: impl Iterator<Item = Receiver>) -> Pending {
-        let mut batch = self.routing.batch(self.policy).with_origin(self.origin);
+        let mut batch = self.routing.batch(self.policy).with_receipts(self.origin);
+        if self.is_broadcast {
+            batch.mark_split();
+        }
         let mut outcome = Outcome::Done;
         for receiver in receivers {
             let home = needs_row(&self.message, &receiver).then(|| Arc::clone(&receiver.mailbox));

@@ -23,7 +23,10 @@ mod writers;
 use std::sync::{Arc, Weak, atomic::AtomicBool};
 
 use umbel_actors::ports::BoxFuture;
-use umbel_core::ids::NodeId;
+use umbel_core::{
+    ids::{NodeId, SessionEpoch},
+    message::Message,
+};
 
 pub use self::retained_view::{RetainedPage, RetainedUnavailable};
 use super::{
@@ -31,6 +34,7 @@ use super::{
     common::Common,
     mailbox::Mailboxes,
     peers::routes::{RouteRequest, RouteResponse},
+    retry::Attempt,
 };
 
 pub(crate) struct Routing {
@@ -68,12 +72,7 @@ impl Routing {
             trusted: common.config.trusted_clients.clone(),
         };
         Arc::new_cyclic(|this| Self {
-            retained: retained::RetainedStore::new(
-                Arc::clone(&common.ledger),
-                quota,
-                !common.is_standalone(),
-                Arc::clone(&common.summaries.sweep_trigger),
-            ),
+            retained: retained::RetainedStore::new(Arc::clone(&common), quota),
             routes: routes::Routes::new(&common),
             common,
             connected,
@@ -103,17 +102,18 @@ impl Routing {
             RouteRequest::Pick(pick) => self.handle_pick(from, &pick),
             RouteRequest::Retain {
                 message,
-                is_patient,
-            } => self.handle_retain(&message, is_patient),
+                should_retry,
+            } => self.handle_retain(&message, should_retry, Attempt::First),
             RouteRequest::RetainFrom {
                 message,
-                is_patient,
+                should_retry,
                 epoch,
-            } => {
-                let mut message = Arc::unwrap_or_clone(message);
-                message.epoch = epoch;
-                self.handle_retain(&message, is_patient)
-            },
+            } => self.handle_retain(&with_epoch(message, epoch), should_retry, Attempt::First),
+            RouteRequest::RetainAgain {
+                message,
+                should_retry,
+                epoch,
+            } => self.handle_retain(&with_epoch(message, epoch), should_retry, Attempt::Retry),
             RouteRequest::RetainedPage(asked) => {
                 let page = self.retained_page(&asked);
                 Box::pin(std::future::ready(Ok(RouteResponse::RetainedPage(page))))
@@ -131,5 +131,13 @@ impl Routing {
                 Box::pin(std::future::ready(Ok(RouteResponse::Heard)))
             },
         }
+    }
+}
+
+/// Restores the epoch, which is not encoded with its message.
+fn with_epoch(message: Arc<Message>, epoch: SessionEpoch) -> Message {
+    Message {
+        epoch,
+        ..Arc::unwrap_or_clone(message)
     }
 }

@@ -26,7 +26,7 @@ use super::{
     routes::Envelope,
 };
 use crate::broker::{
-    origin::Origin,
+    receipts::Origin,
     ticket::{Outcome, Pending},
 };
 
@@ -92,7 +92,7 @@ impl Routing {
         let Envelope {
             id,
             message,
-            patience,
+            policy,
             ..
         } = envelope;
         let origin = Origin::new(message, gateway, *id);
@@ -101,7 +101,7 @@ impl Routing {
             .as_ref()
             .filter(|_| id.is_retried_by_session())
         else {
-            return self.enqueue_all(message, receivers, *patience, origin);
+            return self.enqueue_all(message, receivers, *policy, origin);
         };
         let source = || (gateway, client.clone(), message.epoch);
         let shard_of =
@@ -115,7 +115,7 @@ impl Routing {
                 shard_of(receiver).is_none_or(|shard| !blocked.contains(&shard))
             });
         }
-        let mut enqueued = self.enqueue_all(message, receivers, *patience, origin);
+        let mut enqueued = self.enqueue_all(message, receivers, *policy, origin);
         let rejection = |shard| (shard, Pending::Ready(Outcome::QuotaExceeded));
         enqueued.rows.extend(blocked.into_iter().map(rejection));
 

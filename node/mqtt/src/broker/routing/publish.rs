@@ -19,7 +19,8 @@ use super::{
 use crate::broker::{
     batch::Batch,
     delivery::Delivery,
-    retry::RetryPolicy,
+    receipts::Origin,
+    retry::{Attempt, RetryPolicy},
     settled::Settled,
     ticket::{Outcome, Pending, start, start_settled},
 };
@@ -33,27 +34,27 @@ impl Routing {
     pub(super) fn route_to_subscribers(
         self: &Arc<Self>,
         message: Message,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
     ) -> Pending {
-        let message = match self.queue_behind_retain(message, patience) {
+        let message = match self.queue_behind_retain(message, policy) {
             Ok(pending) => return pending,
             Err(message) => message,
         };
         // Retain before looking up subscribers, so that a concurrent subscriber gets the message
         // one way or the other.
         let retained = if message.retain && allows_retained(&message.topic) {
-            match self.retain(&message, patience) {
-                Ok(pending) => self.retry_at_new_owner(pending, &message, patience),
-                Err(_full) if is_never_resent(&message, patience) => {
+            match self.retain(&message, policy, policy.retain_attempt()) {
+                Ok(pending) => self.retry_at_new_owner(pending, &message, policy),
+                Err(_full) if is_never_resent(&message, policy) => {
                     self.common.report_not_retained(&message);
                     Pending::Ready(Outcome::QuotaExceeded)
                 },
-                Err(_full) => return self.or_route_again(Outcome::QuotaExceeded, patience).into(),
+                Err(_full) => return self.or_route_again(Outcome::QuotaExceeded, policy).into(),
             }
         } else {
             Pending::Ready(Outcome::NoMatch)
         };
-        self.fan_out(message, patience, retained)
+        self.fan_out(message, policy, retained)
     }
 
     /// Settles a retained write. A retry routes the message with `policy`.
@@ -66,6 +67,7 @@ impl Routing {
         let settled = Settled::or_retry(outcome, move |context| {
             let message = Message {
                 cause: None,
+                is_logged: false,
                 ..context.message.clone()
             };
             routing.route_to_subscribers(message, policy)
@@ -79,17 +81,17 @@ impl Routing {
         self: &Arc<Self>,
         kept: Pending,
         message: &Message,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
     ) -> Pending {
         let is_kept = matches!(&kept, Pending::Ready(outcome) if outcome.is_done());
-        if is_kept || !patience.retries() || self.common.is_standalone() {
+        if is_kept || !policy.retries() || self.common.is_standalone() {
             return kept;
         }
         let (routing, message) = (Arc::clone(self), message.clone());
         start(Box::pin(async move {
             match kept.outcome().await {
                 Outcome::Unavailable => routing
-                    .retain_at_owner(message, patience)
+                    .retain_at_owner(message, policy, Attempt::Retry)
                     .await
                     .unwrap_or(Outcome::QuotaExceeded),
                 outcome @ (Outcome::Done
@@ -104,14 +106,14 @@ impl Routing {
     pub(super) fn fan_out(
         self: &Arc<Self>,
         message: Message,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
         retained: Pending,
     ) -> Pending {
-        if patience == RetryPolicy::RetainOnly {
+        if policy == RetryPolicy::RetainOnly {
             return retained;
         }
         if !self.common.is_standalone() {
-            return self.route_in_cluster(message, patience, retained);
+            return self.route_in_cluster(message, policy, retained);
         }
         let mut shared = Vec::new();
         let publisher = message.publisher.as_ref();
@@ -133,12 +135,12 @@ impl Routing {
             Outcome::Done
         };
         let committed = Pending::Ready(matched)
-            .and(self.enqueue_standalone(self.new_envelope(&message, patience), receivers));
-        let shared = self.share(&message, shared, patience, matched);
+            .and(self.enqueue_standalone(self.new_envelope(&message, policy), receivers));
+        let shared = self.share(&message, shared, policy, matched);
         committed.and(shared).and(retained)
     }
 
-    /// A retry covers only the stored sessions of the shards that failed.
+    /// A retry covers only the stored sessions whose rows failed.
     fn enqueue_standalone(
         self: &Arc<Self>,
         envelope: Envelope,
@@ -146,7 +148,7 @@ impl Routing {
     ) -> Pending {
         let enqueued = self.enqueue_in_order(self.common.nodes.me(), &envelope, receivers);
         let is_done = |(_, commit): &(_, Pending)| commit.known().is_some_and(Outcome::is_done);
-        if envelope.patience.retries() || enqueued.rows.iter().all(is_done) {
+        if envelope.policy.retries() || enqueued.rows.iter().all(is_done) {
             return enqueued.all();
         }
 
@@ -169,14 +171,16 @@ impl Routing {
                         .receivers(&message.topic, publisher, &Scope::ALL, |_| {});
                 receivers
                     .retain(|one| needs_row(message, one) && failed.contains(&one.mailbox.shard()));
+                let origin = Origin::new(message, routing.common.nodes.me(), envelope.id);
+                routing.skip_delivered(message, origin, &mut receivers);
                 routing.enqueue_standalone(envelope, receivers)
             })
         })))
     }
 
     /// Starts a fan-out to local sessions.
-    pub(super) fn batch(&self, patience: RetryPolicy) -> Batch {
-        Batch::new(self.queues.upgrade(), patience)
+    pub(super) fn batch(&self, policy: RetryPolicy) -> Batch {
+        Batch::new(self.queues.upgrade(), policy)
     }
 
     /// Queues a message for one receiver, and adds its row to the batch if needed. Returns false if
@@ -214,22 +218,17 @@ impl Routing {
     pub(super) fn retain(
         self: &Arc<Self>,
         message: &Message,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
+        attempt: Attempt,
     ) -> Result<Pending, RetainQuotaError> {
-        if patience == RetryPolicy::RetainOnly
-            && let Some(stored) = self.retained.get(&message.topic, self.common.moment())
-            && stored.received_at > message.received_at
-        {
-            return Ok(Pending::Ready(Outcome::Done));
-        }
-        let mut change = self.retained.change(message).inspect_err(|full| {
+        let mut change = self.retained.change(message, attempt).inspect_err(|full| {
             if let (RetainQuotaError::Client(quota, limit), Some(client)) = (*full, holder(message))
             {
                 self.common
                     .quota_exceeded(&client, &message.topic, quota, limit);
             }
         })?;
-        let again = patience.retries().then(|| message.clone());
+        let again = policy.retries().then(|| message.clone());
         let routing = Arc::clone(self);
         Ok(start_settled(Box::pin(async move {
             let mut tries = RetryPolicy::attempts();
@@ -253,7 +252,7 @@ impl Routing {
                 if routing.retained.is_replaced(&topic, version) {
                     return Settled::DONE;
                 }
-                change = match routing.retained.change(message) {
+                change = match routing.retained.change(message, Attempt::Retry) {
                     Ok(change) => change,
                     Err(_full) => return Settled::new(Outcome::QuotaExceeded),
                 };
@@ -264,6 +263,6 @@ impl Routing {
 
 /// Returns whether the message is never resent. Such a message is delivered even if the retained
 /// store is full.
-pub(crate) fn is_never_resent(message: &Message, patience: RetryPolicy) -> bool {
-    message.qos == Qos::AtMostOnce || patience.retries()
+pub(crate) fn is_never_resent(message: &Message, policy: RetryPolicy) -> bool {
+    message.qos == Qos::AtMostOnce || policy.retries()
 }

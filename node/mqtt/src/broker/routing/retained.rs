@@ -4,7 +4,12 @@
 //! so limits include pending writes. The index also holds the message until it is committed.
 //! Otherwise a client that subscribes between routing and the commit would miss it.
 
-use std::{collections::BTreeSet, sync::Arc};
+mod superseded;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use parking_lot::RwLock;
 use tokio::{sync::Notify, time::Instant};
@@ -15,13 +20,13 @@ use umbel_core::{
     time::Timestamp,
     topic::{Filter, RetainedIndex, ScanLimit},
 };
-use umbel_storage::{Ledger, ProposeError, Receipt, Table, Write};
+use umbel_storage::{ProposeError, Receipt, Table, Write};
 
 use super::{
     retained_quota::{Amount, RetainQuotaError, Usage, holder, is_trusted},
     writers::Writers,
 };
-use crate::broker::{delivery::cost, lifetime::Moment, rows};
+use crate::broker::{common::Common, delivery::cost, lifetime::Moment, retry::Attempt, rows};
 
 /// Topics visited per scan call, matching or not. A wildcard may visit many without a match.
 const SCAN_STEPS: usize = 2_000;
@@ -63,6 +68,8 @@ struct Inner {
     index: RetainedIndex<Entry>,
     /// The topics of the messages that expire, by time.
     expiries: BTreeSet<(Timestamp, String)>,
+    /// The latest uncommitted deletion of each topic. Storage backpressure bounds their number.
+    deletions: BTreeMap<String, superseded::Deletion>,
     sweep_trigger: Arc<Notify>,
     bytes: u64,
     version: u64,
@@ -82,10 +89,8 @@ pub(crate) struct Quota {
 }
 
 pub(crate) struct RetainedStore {
-    ledger: Arc<dyn Ledger>,
+    common: Arc<Common>,
     quota: Quota,
-    /// Store the publisher's epoch, which the next owner needs. False on a standalone node.
-    names_writers: bool,
     inner: RwLock<Inner>,
 }
 
@@ -97,16 +102,12 @@ pub(crate) struct Change {
 }
 
 impl RetainedStore {
-    pub(crate) fn new(
-        ledger: Arc<dyn Ledger>,
-        quota: Quota,
-        names_writers: bool,
-        sweep_trigger: Arc<Notify>,
-    ) -> Self {
+    pub(crate) fn new(common: Arc<Common>, quota: Quota) -> Self {
         let inner = Inner {
             index: RetainedIndex::new(),
             expiries: BTreeSet::new(),
-            sweep_trigger,
+            deletions: BTreeMap::new(),
+            sweep_trigger: Arc::clone(&common.summaries.sweep_trigger),
             bytes: 0,
             version: 0,
             purged_at: Timestamp::default(),
@@ -114,9 +115,8 @@ impl RetainedStore {
             usage: Usage::default(),
         };
         Self {
-            ledger,
+            common,
             quota,
-            names_writers,
             inner: RwLock::new(inner),
         }
     }
@@ -129,18 +129,22 @@ impl RetainedStore {
 
     /// Replaces a topic's message, or deletes it if the payload is empty (MQTT-3.3.1-6). Proposes
     /// under the lock, so that storage and the index see the same order.
-    pub(crate) fn change(&self, message: &Message) -> Result<Change, RetainQuotaError> {
+    pub(crate) fn change(
+        &self,
+        message: &Message,
+        attempt: Attempt,
+    ) -> Result<Change, RetainQuotaError> {
         let mut inner = self.inner.write();
-        if inner.writers.is_late(message) {
-            // Act as if the message had arrived in time and been replaced by the newer one.
+        if let Some(outcome) = self.outcome_if_superseded(&inner, message, attempt) {
             return Ok(Change {
-                receipt: Receipt::ready(Ok(())),
+                receipt: Receipt::ready(outcome),
                 topic: message.topic.clone(),
                 version: 0,
             });
         }
         if message.payload.is_empty() {
             inner.remove(&message.topic);
+            inner.begin_deletion(message);
         } else {
             self.ensure_capacity(&mut inner, message)?;
             let entry = Entry {
@@ -156,8 +160,8 @@ impl RetainedStore {
             inner.sweep_trigger.notify_one();
         }
         let shard = self.shard(&message.topic);
-        let receipt = match self.ledger.term(shard) {
-            Some(term) => self.ledger.propose(shard, term, vec![write]),
+        let receipt = match self.common.ledger.term(shard) {
+            Some(term) => self.common.ledger.propose(shard, term, vec![write]),
             None => Receipt::ready(Err(ProposeError::NotOwner)),
         };
         Ok(Change {
@@ -170,6 +174,7 @@ impl RetainedStore {
     /// Restores the index entry from storage after a failed write.
     pub(crate) fn undo(&self, topic: &str, version: u64) {
         let mut inner = self.inner.write();
+        inner.end_deletion(topic, version);
         if inner.is_replaced(topic, version) {
             return;
         }
@@ -187,6 +192,7 @@ impl RetainedStore {
     /// Drops the in-memory copy after the commit.
     pub(crate) fn mark_committed(&self, topic: &str, version: u64) {
         let mut inner = self.inner.write();
+        inner.end_deletion(topic, version);
         let entry = inner.index.get_mut(topic);
         if let Some(entry) = entry.filter(|entry| entry.version == version) {
             entry.on_its_way = None;
@@ -195,13 +201,14 @@ impl RetainedStore {
 
     fn row(&self, message: &Message) -> Write {
         let topic = message.topic.as_bytes();
-        match message.publisher_epoch().filter(|_| self.names_writers) {
-            Some(epoch) => {
-                let row = rows::encode_retained_with_epoch(message, epoch);
-                Write::put(Table::Retained, topic, row)
-            },
-            None if message.payload.is_empty() => Write::delete(Table::Retained, topic),
-            None => Write::put(Table::Retained, topic, rows::encode_retained(message)),
+        let has_epoch = message.publisher_epoch().is_some() && !self.common.is_standalone();
+        if has_epoch || message.payload.is_empty() && self.common.stores_retry_state() {
+            let row = rows::encode_retained_with_epoch(message, message.epoch);
+            Write::put(Table::Retained, topic, row)
+        } else if message.payload.is_empty() {
+            Write::delete(Table::Retained, topic)
+        } else {
+            Write::put(Table::Retained, topic, rows::encode_retained(message))
         }
     }
 
@@ -321,11 +328,11 @@ impl RetainedStore {
         let mut inner = self.inner.write();
         for topic in inner.writers.forget(PURGE_MAX, now) {
             let shard = self.shard(&topic);
-            let term = self.ledger.term(shard);
+            let term = self.common.ledger.term(shard);
             // A newer message may have replaced the tombstone.
             if let Some(term) = term.filter(|_| inner.index.get(&topic).is_none()) {
                 let write = Write::delete(Table::Retained, topic.into_bytes());
-                drop(self.ledger.propose(shard, term, vec![write]));
+                drop(self.common.ledger.propose(shard, term, vec![write]));
             }
         }
     }
@@ -370,7 +377,7 @@ impl RetainedStore {
             .take(SWEEP_STEPS)
             .take_while(|(at, _)| *at <= now)
             .map(|(_, topic)| topic)
-            .filter(|topic| self.ledger.term(self.shard(topic)).is_some());
+            .filter(|topic| self.common.ledger.term(self.shard(topic)).is_some());
         let first = expired.by_ref().take(PURGE_MAX).cloned().collect();
         let rest = expired.count();
         self.remove_expired(inner, first);
@@ -380,24 +387,30 @@ impl RetainedStore {
     /// A failed deletion leaves an invisible row, until the next start or the topic's next message.
     fn remove_expired(&self, inner: &mut Inner, topics: Vec<String>) {
         for topic in topics {
-            if let Some(term) = self.ledger.term(self.shard(&topic)) {
+            if let Some(term) = self.common.ledger.term(self.shard(&topic)) {
                 inner.remove(&topic);
                 let shard = self.shard(&topic);
                 let write = Write::delete(Table::Retained, topic.into_bytes());
-                drop(self.ledger.propose(shard, term, vec![write]));
+                drop(self.common.ledger.propose(shard, term, vec![write]));
             }
         }
     }
 
     fn read(&self, topic: &str) -> Option<Message> {
+        self.read_row(topic)
+            .filter(|message| !message.payload.is_empty())
+    }
+
+    /// Like [`Self::read`], but also returns a tombstone.
+    fn read_row(&self, topic: &str) -> Option<Message> {
         match self
+            .common
             .ledger
             .get(self.shard(topic), Table::Retained, topic.as_bytes())
         {
             Ok(row) => rows::decode_retained(&row?)
                 .inspect_err(|error| tracing::warn!(%error, "cannot decode a retained message"))
-                .ok()
-                .filter(|message| !message.payload.is_empty()),
+                .ok(),
             Err(error) => {
                 tracing::warn!(%error, "cannot read a retained message");
                 None
@@ -406,7 +419,7 @@ impl RetainedStore {
     }
 
     fn shard(&self, topic: &str) -> ShardId {
-        ShardId::for_key(topic, self.ledger.shards())
+        ShardId::for_key(topic, self.common.ledger.shards())
     }
 }
 
@@ -421,6 +434,10 @@ impl Inner {
     fn is_replaced(&self, topic: &str, version: u64) -> bool {
         let entry = self.index.get(topic);
         entry.is_some_and(|entry| entry.version > version)
+            || self
+                .deletions
+                .get(topic)
+                .is_some_and(|deletion| deletion.version > version)
     }
 
     fn insert(&mut self, topic: &str, mut entry: Entry) {

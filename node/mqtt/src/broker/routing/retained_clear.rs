@@ -12,7 +12,7 @@ use umbel_core::{
 use super::{RetainedUnavailable, Routing};
 use crate::broker::{
     peers::{self, routes},
-    retry::RetryPolicy,
+    retry::{Attempt, RetryPolicy},
     ticket::Outcome,
 };
 
@@ -65,7 +65,8 @@ impl Routing {
             let now = self.common.now();
             let deletions = topics.into_iter().filter_map(|topic| {
                 let empty = Message::from_cluster(topic, Bytes::new(), Qos::AtLeastOnce, now);
-                self.retain(&empty, RetryPolicy::WhileBusy).ok()
+                self.retain(&empty, RetryPolicy::WhileBusy, Attempt::First)
+                    .ok()
             });
             for deletion in deletions.collect::<Vec<_>>() {
                 if !deletion.outcome().await.is_done() {

@@ -27,9 +27,9 @@ struct Tapped {
 
 impl Routing {
     /// Routes a message of the cluster, or a will.
-    pub(crate) fn route(self: &Arc<Self>, mut message: Message, patience: RetryPolicy) -> Pending {
+    pub(crate) fn route(self: &Arc<Self>, mut message: Message, policy: RetryPolicy) -> Pending {
         self.common.extensions.fill_notification(&mut message);
-        self.route_from(message, Author::Unverified, patience)
+        self.route_from(message, Author::Unverified, policy)
     }
 
     fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
@@ -83,10 +83,10 @@ impl Routing {
         self: &Arc<Self>,
         mut message: Message,
         author: Author<'_>,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
     ) -> Pending {
         let Some(fleet) = self.common.fleet() else {
-            return self.route_to_subscribers(message, patience);
+            return self.route_to_subscribers(message, policy);
         };
         let is_awaited = message.qos > Qos::AtMostOnce;
         let outcome = fleet.tap(&message, author);
@@ -114,14 +114,14 @@ impl Routing {
                 Pending::Ready(Outcome::Done)
             },
             (Pending::Ready(Outcome::NoMatch), None) => {
-                return self.route_to_subscribers(message, patience);
+                return self.route_to_subscribers(message, policy);
             },
             (stored, None) => stored,
         };
         if tapped.is_consumed {
             return taken;
         }
-        match (self.route_to_subscribers(message, patience), taken) {
+        match (self.route_to_subscribers(message, policy), taken) {
             (routed @ Pending::Waiting(_), Pending::Ready(done)) => {
                 routed.then(move |routed| routed.and(done))
             },

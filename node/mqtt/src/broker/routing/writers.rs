@@ -4,7 +4,7 @@
 //! clients may have reconnected elsewhere and published newer ones, which must not be replaced. The
 //! topic's owner remembers the writer only while a client's epochs are sure to be comparable: a
 //! client's record outlives it by an hour. The next owner reads the writer from the topic's row, so
-//! a cleared topic keeps a tombstone for the same time.
+//! a cleared topic keeps a tombstone for the same time. The tombstone also rejects older retries.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -23,8 +23,8 @@ const TOPICS_MAX: usize = 20_000;
 
 #[derive(Debug)]
 struct Writer {
-    client: ClientId,
-    epoch: SessionEpoch,
+    /// `None` if only the API or the cluster has written the topic.
+    connection: Option<(ClientId, SessionEpoch)>,
     has_cleared: bool,
 }
 
@@ -53,20 +53,25 @@ impl Writers {
             return false;
         };
         let known = self.writer(&message.topic);
-        known.is_some_and(|known| known.client == *client && known.epoch > epoch)
+        known
+            .and_then(|known| known.connection.as_ref())
+            .is_some_and(|(writer, newest)| writer == client && *newest > epoch)
     }
 
     /// Records the writer of a message.
     pub(super) fn record(&mut self, message: &Message, now: Instant) {
-        let (Some(client), Some(epoch)) = (&message.publisher, message.publisher_epoch()) else {
-            return;
+        let connection = match (&message.publisher, message.publisher_epoch()) {
+            (Some(client), Some(epoch)) => Some((client.clone(), epoch)),
+            _ if message.payload.is_empty() => self
+                .writer(&message.topic)
+                .and_then(|known| known.connection.clone()),
+            _ => return,
         };
         if self.is_due(now) || self.recent.len() >= TOPICS_MAX {
             self.rotate(now);
         }
         let writer = Writer {
-            client: client.clone(),
-            epoch,
+            connection,
             has_cleared: message.payload.is_empty(),
         };
         match self.recent.get_mut(&message.topic) {

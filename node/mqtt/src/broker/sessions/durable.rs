@@ -1,7 +1,7 @@
 //! Writes and deletes the rows of durable sessions.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     mem,
     sync::{
         Arc,
@@ -71,7 +71,12 @@ impl Sessions {
     }
 
     /// See [`Queues::settle`](crate::broker::batch::Queues::settle).
-    pub(super) fn settle(&self, rows: Vec<Row>, outcome: Result<(), ProposeError>) {
+    pub(super) fn settle(
+        &self,
+        rows: Vec<Row>,
+        receipt_slot: Option<u16>,
+        outcome: Result<(), ProposeError>,
+    ) {
         if outcome.is_err() {
             metrics::dropped(DropReason::NotStored, rows.len());
         }
@@ -82,7 +87,7 @@ impl Sessions {
                 if outcome == Err(ProposeError::Unknown) {
                     // The sender retries with a new row, so delete this one in case it commits.
                     let key = row_id(&row.mailbox, row.sequence);
-                    self.deletions.in_doubt.lock().insert(key);
+                    self.deletions.in_doubt.lock().insert(key, receipt_slot);
                     self.delete_soon(&row.mailbox, row.sequence);
                 }
             } else if outcome.is_ok() {
@@ -121,17 +126,23 @@ impl Sessions {
 pub(crate) struct Deletions {
     waiting: Mutex<Vec<(Arc<Mailbox>, u64)>>,
     scheduled: AtomicBool,
-    /// Those of the rows whose write had an unknown outcome.
-    in_doubt: Mutex<BTreeSet<(Term, Vec<u8>)>>,
+    /// Those of the rows whose write had an unknown outcome, with the slot of their receipt.
+    in_doubt: Mutex<BTreeMap<RowId, Option<u16>>>,
 }
 
-fn row_id(mailbox: &Mailbox, sequence: u64) -> (Term, Vec<u8>) {
+/// The term in which a row was written, and its key.
+type RowId = (Term, Vec<u8>);
+
+fn row_id(mailbox: &Mailbox, sequence: u64) -> RowId {
     (mailbox.term(), rows::queue_key(mailbox.client(), sequence))
 }
 
 impl Deletions {
     /// Deletes a session's in-doubt rows together with its next row, which may be their retry.
     /// Otherwise the next owner could load both, and deliver a QoS 2 message twice.
+    ///
+    /// Also deletes the receipt of each in-doubt row that is deleted. Otherwise the next owner would
+    /// skip the retry.
     fn prepend_in_doubt(&self, term: Term, writes: &mut Vec<Write>) {
         let in_doubt = self.in_doubt.lock();
         if in_doubt.is_empty() {
@@ -145,11 +156,23 @@ impl Deletions {
                 && let Some((session, _sequence)) = write.key.split_last_chunk::<8>()
             {
                 let earlier = in_doubt.range((term, session.to_vec())..(term, write.key.clone()));
-                keys.extend(earlier.map(|(_, key)| key.clone()));
+                keys.extend(earlier.map(|((_, key), _)| key.clone()));
             }
         }
         let keys = keys.into_iter().take(DELETIONS_MAX);
         writes.splice(..0, keys.map(|key| Write::delete(Table::Queue, key)));
+
+        let mut slots = BTreeSet::new();
+        for write in writes.iter() {
+            if write.table == Table::Queue && !matches!(write.operation, Operation::Put(_)) {
+                let deleted = in_doubt
+                    .range((term, write.key.clone())..)
+                    .take_while(|((_, key), _)| key.starts_with(&write.key));
+                slots.extend(deleted.filter_map(|(_, slot)| *slot));
+            }
+        }
+        let receipts = slots.into_iter().map(rows::receipt_key);
+        writes.splice(..0, receipts.map(|key| Write::delete(Table::Queue, key)));
     }
 
     fn finish(&self, mailbox: &Mailbox, sequence: u64) {

@@ -74,9 +74,9 @@ impl Sessions {
     }
 
     /// Starts a fan-out to local sessions.
-    fn batch(&self, patience: RetryPolicy) -> Batch {
+    fn batch(&self, policy: RetryPolicy) -> Batch {
         let queues = self.this.upgrade();
-        Batch::new(queues.map(|queues| queues as Arc<dyn Queues>), patience)
+        Batch::new(queues.map(|queues| queues as Arc<dyn Queues>), policy)
     }
 }
 
@@ -89,7 +89,11 @@ impl Queues for Sessions {
         self.propose(shard, term, writes)
     }
 
-    fn settle(&self, rows: Vec<Row>, outcome: Result<(), ProposeError>) {
-        self.settle(rows, outcome);
+    fn settle(&self, rows: Vec<Row>, receipt_slot: Option<u16>, outcome: Result<(), ProposeError>) {
+        self.settle(rows, receipt_slot, outcome);
+    }
+
+    fn common(&self) -> &Common {
+        &self.common
     }
 }

@@ -19,8 +19,8 @@ use crate::broker::{
     fleet::SessionLookup,
     mailbox::{Inbound, Mailbox},
     metrics::{self, DropReason},
-    origin::InheritedRows,
     outbound::Outbound,
+    receipts::ReceiptRow,
     rows,
 };
 
@@ -56,7 +56,7 @@ struct Queue {
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
     rows: BTreeMap<ClientId, Queue>,
-    inherited: InheritedRows,
+    receipts: Vec<ReceiptRow>,
     unreadable: usize,
     /// The table could be read to its end.
     pub(crate) is_whole: bool,
@@ -118,7 +118,7 @@ impl Sessions {
         found: &mut Recovered,
     ) {
         found.unreadable += queues.unreadable;
-        self.routing.inherit_rows(shard, queues.inherited);
+        self.common.receipts.load(shard, term, queues.receipts);
         let floor = self.homes.floor(shard);
         let window = usize::from(self.common.config.inflight_max);
         let mut members = Vec::new();
@@ -187,6 +187,10 @@ impl Sessions {
                 generation = rows::decode_generation(value).unwrap_or_default();
                 return generation > 0;
             }
+            if let Some(receipt) = rows::decode_receipt(key, value) {
+                queues.receipts.push(receipt);
+                return true;
+            }
             let place =
                 rows::split(key).and_then(|(client, rest)| Some((client, rows::sequence(rest)?)));
             let Some((client, sequence)) = place else {
@@ -194,11 +198,7 @@ impl Sessions {
             };
             highest = highest.max(sequence);
             // An undecodable row still reserves its sequence number.
-            let row = rows::decode_queued_with_origin(sequence, value);
-            if let Ok((_, Some(origin))) = &row {
-                queues.inherited.insert(*origin, &client);
-            }
-            let row = row.map(|(delivery, _)| delivery);
+            let row = rows::decode_queued(sequence, value);
             let size = row.as_ref().map_or(value.len(), |row| cost(&row.message));
             let queue: &mut Queue = rows.entry(client).or_default();
             queue.rows.push((sequence, size));

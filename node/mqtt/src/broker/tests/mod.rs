@@ -26,6 +26,7 @@ mod homes_moving;
 mod homes_random;
 mod inspect;
 mod large_node;
+mod lost_responses;
 mod moves;
 mod net;
 mod obsolete;

@@ -62,6 +62,7 @@ fn message() -> Arc<Message> {
         received_at: Timestamp::from_millis(6),
         epoch: SessionEpoch::default(),
         cause: None,
+        is_logged: false,
         expires_at: Some(Timestamp::from_millis(8)),
         properties: Some(Box::new(properties)),
     })
@@ -74,7 +75,7 @@ fn deliver(own: OwnTopicScope) -> Deliver {
         clean: true,
         shards: vec![ShardId(3)],
         own,
-        is_patient: false,
+        should_retry: false,
     }
 }
 
@@ -85,7 +86,7 @@ fn pick() -> Pick {
         filter: "f".to_owned(),
         dest: SHARD,
         absent_too: true,
-        is_patient: false,
+        should_retry: false,
     }
 }
 
@@ -114,7 +115,7 @@ fn route_requests() -> Vec<routes::RouteRequest> {
         routes::RouteRequest::Pick(pick()),
         routes::RouteRequest::Retain {
             message: message(),
-            is_patient: true,
+            should_retry: true,
         },
         routes::RouteRequest::RetainedPage(RetainedPageRequest {
             filter,
@@ -126,7 +127,7 @@ fn route_requests() -> Vec<routes::RouteRequest> {
         routes::RouteRequest::Returned(vec![ID]),
         routes::RouteRequest::RetainFrom {
             message: message(),
-            is_patient: true,
+            should_retry: true,
             epoch: SessionEpoch(7),
         },
     ]
@@ -361,10 +362,6 @@ fn receive_rules_keep_their_bytes() {
 
 #[test]
 fn routing_and_digest_messages_of_release_0_4_keep_their_bytes() {
-    fn hex_of(value: &impl Serialize) -> String {
-        hex::encode(&codec::encode(0, value).expect("encodes")[1..])
-    }
-
     let update = routes::RouteUpdate::DeviceFilter {
         dest: SHARD,
         filter: "f".to_owned(),
@@ -402,4 +399,18 @@ fn routing_and_digest_messages_of_release_0_4_keep_their_bytes() {
     ] {
         assert_eq!(actual, expected);
     }
+}
+
+fn hex_of(value: &impl Serialize) -> String {
+    hex::encode(&codec::encode(0, value).expect("encodes")[1..])
+}
+
+#[test]
+fn a_retried_retained_write_has_a_stable_format() {
+    let request = routes::RouteRequest::RetainAgain {
+        message: message(),
+        should_retry: true,
+        epoch: SessionEpoch(7),
+    };
+    assert_eq!(hex_of(&request), format!("0a{}0107", hex_of(&message())));
 }

@@ -16,14 +16,14 @@ use super::{
 };
 
 /// Polls a session that gets no acknowledgment.
-async fn retry_for(seconds: u32, writer: &mut Client) {
+pub(super) async fn retry_for(seconds: u32, writer: &mut Client) {
     for _ in 0..seconds * 10 {
         sleep(Duration::from_millis(100)).await;
         assert_eq!(writer.receive(), []);
     }
 }
 
-async fn expect_acks(mut count: usize, writer: &mut Client) {
+pub(super) async fn expect_acks(mut count: usize, writer: &mut Client) {
     eventually("all messages are acknowledged", || {
         count -= writer.receive().len();
         count == 0
@@ -31,7 +31,7 @@ async fn expect_acks(mut count: usize, writer: &mut Client) {
     .await;
 }
 
-async fn expect_only(expected: &[&str], readers: &mut [Client]) {
+pub(super) async fn expect_only(expected: &[&str], readers: &mut [Client]) {
     sleep(Duration::from_millis(100)).await;
     for reader in readers {
         assert_eq!(payloads(&take(reader, expected.len()).await), expected);

@@ -89,7 +89,7 @@ async fn a_waiting_connect_learns_that_its_client_has_left() {
 async fn t1_a_silent_socket_does_not_keep_the_last_connection_permit() {
     let limits = Limits {
         connections_max: 1,
-        half_open_patience: Duration::ZERO,
+        half_open_idle_timeout: Duration::ZERO,
         ..Limits::default()
     };
     let running = run(TransportConfig::Tcp, false, limits);

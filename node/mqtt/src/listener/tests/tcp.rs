@@ -87,7 +87,7 @@ async fn read_once(stream: &mut TcpStream) -> Vec<u8> {
 async fn half_open_connections_of_one_address_are_bounded() {
     let limits = Limits {
         half_open_per_address_max: 3,
-        half_open_patience: Duration::from_millis(300),
+        half_open_idle_timeout: Duration::from_millis(300),
         ..Limits::default()
     };
     let running = run(TransportConfig::Tcp, false, limits);

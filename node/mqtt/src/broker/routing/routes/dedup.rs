@@ -6,10 +6,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use umbel_core::ids::{ClientId, NodeId, ShardId};
+use umbel_core::ids::NodeId;
 
 use crate::broker::{
-    origin::{InheritedRows, Origin},
     peers::routes::{Dest, MessageId},
     ticket::{Outcome, Pending},
 };
@@ -26,7 +25,6 @@ pub(in crate::broker) type DedupKey = (NodeId, MessageId, bool);
 struct DedupWindow {
     outcomes: BTreeMap<DedupKey, Pending>,
     order: BTreeMap<NodeId, VecDeque<DedupKey>>,
-    inherited: InheritedRows,
 }
 
 #[derive(Debug, Default)]
@@ -50,22 +48,6 @@ impl RecentDeliveries {
             .lock()
             .get(&dest)
             .is_some_and(|window| window.outcomes.contains_key(name))
-    }
-
-    pub(super) fn inherit(&self, shard: ShardId, rows: InheritedRows) {
-        self.0
-            .lock()
-            .entry(Dest::Shard(shard))
-            .or_default()
-            .inherited = rows;
-    }
-
-    /// Returns whether an earlier owner of the shard has queued the message for the client.
-    pub(super) fn is_inherited(&self, shard: ShardId, origin: Origin, client: &ClientId) -> bool {
-        self.0
-            .lock()
-            .get(&Dest::Shard(shard))
-            .is_some_and(|window| window.inherited.contains(origin, client))
     }
 
     /// Records a failed first attempt, unless a retry has already begun.

@@ -62,7 +62,7 @@ impl Routing {
                 drain_queue(Weak::clone(&self.this), awaited),
             ));
         }
-        if letter.patience.retries() {
+        if letter.policy.retries() {
             return pending;
         }
         let routing = Arc::clone(self);
@@ -277,7 +277,7 @@ async fn drain_queue(routing: Weak<Routing>, awaited: RetryTarget) {
                 .iter()
                 .map(|(letter, pieces)| {
                     let answer = routing.redeliver(awaited, letter, *pieces);
-                    (letter.id.count, letter.patience, *pieces, answer)
+                    (letter.id.count, letter.policy, *pieces, answer)
                 })
                 .collect();
             (changes, sent)

@@ -80,7 +80,7 @@ impl Routing {
     pub(in crate::broker) fn route_in_cluster(
         self: &Arc<Self>,
         message: Message,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
         retained: Pending,
     ) -> Pending {
         let mut found = RemoteMatches::default();
@@ -123,9 +123,9 @@ impl Routing {
             };
         }
         let letter = Envelope {
-            id: self.routes.next_message_id(patience),
+            id: self.routes.next_message_id(policy),
             message: Arc::new(message),
-            patience,
+            policy,
             lender: None,
             relay: plan.relay.clone(),
         };
@@ -142,7 +142,7 @@ impl Routing {
         let topic = &letter.message.topic;
         self.reroute_lost_shards(topic, &seen, (&mut plan, &mut shared));
         if let Some(node) = plan.second_request {
-            queued = queued.and(self.forward_to_gateway(node, &letter.message, patience));
+            queued = queued.and(self.forward_to_gateway(node, &letter.message, policy));
         }
         // Remote deliveries report their own matches, and outcomes that are already known do not
         // wait for them.
@@ -152,7 +152,7 @@ impl Routing {
             Outcome::NoMatch
         };
         let unheard = self.share_with_late_groups(&letter, &shared, otherwise);
-        let shared = self.share(&letter.message, shared, patience, otherwise);
+        let shared = self.share(&letter.message, shared, policy, otherwise);
         let shared = shared.and(unheard).and(queued);
         self.send(letter, plan, local, is_matched)
             .and(shared)
@@ -385,12 +385,12 @@ impl Routing {
         self: &Arc<Self>,
         node: NodeId,
         message: &Arc<Message>,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
     ) -> Pending {
         let letter = Envelope {
-            id: self.routes.next_message_id(patience),
+            id: self.routes.next_message_id(policy),
             message: Arc::clone(message),
-            patience,
+            policy,
             lender: None,
             relay: None,
         };

@@ -42,7 +42,7 @@ const ALL_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(in crate::broker) struct Envelope {
     pub(in crate::broker) id: MessageId,
     pub(in crate::broker) message: Arc<Message>,
-    pub(in crate::broker) patience: RetryPolicy,
+    pub(in crate::broker) policy: RetryPolicy,
     /// The node that keeps a copy until the client has acknowledged it, if one does.
     pub(in crate::broker) lender: Option<NodeId>,
     /// Set if the topic is a configured device topic.
@@ -106,7 +106,7 @@ impl Envelope {
                 (OwnTopicScope::Everywhere, Some(relay)) => OwnTopicScope::Relay(Arc::clone(relay)),
                 (own, _) => own.clone(),
             },
-            is_patient: self.patience.retries(),
+            should_retry: self.policy.retries(),
         }
     }
 }
@@ -277,7 +277,7 @@ impl RetryQueues {
         let bytes = cost(&letter.message);
         // Messages that wait for minutes leave half of the space to wills and deltas.
         let is_lasting =
-            letter.patience.outlasts_outage() && matches!(awaited, RetryTarget::Owner(_));
+            letter.policy.outlasts_outage() && matches!(awaited, RetryTarget::Owner(_));
         let divisor = 1 + usize::from(is_lasting);
         let is_full = |lane: &RetryQueue| {
             lane.waiting.len() >= MESSAGES_MAX / divisor || lane.bytes + bytes > BYTES_MAX / divisor
@@ -288,7 +288,7 @@ impl RetryQueues {
             return (Pending::Ready(Outcome::Unavailable), false);
         }
         let within = match awaited {
-            RetryTarget::Owner(_) => letter.patience.delivery_timeout(),
+            RetryTarget::Owner(_) => letter.policy.delivery_timeout(),
             RetryTarget::Node(..) => NODE_TIMEOUT,
         };
         let lane = lanes.entry(awaited).or_default();

@@ -15,8 +15,8 @@
 //! that shard queue until the former owner has responded or is unreachable.
 //!
 //! # Duplicates
-//! A retry carries the same message ID, and the owner remembers recent IDs per shard in memory. A
-//! message is queued twice only if the shard changes owner between the commit and a lost response.
+//! A retry carries the same message ID, and the owner remembers recent IDs per shard in memory.
+//! After a move or a partial failure, [receipts](crate::broker::receipts) name the sessions to skip.
 
 mod advertise;
 mod dedup;

@@ -10,7 +10,7 @@ use umbel_actors::tasks::{Next, Task};
 use umbel_core::ids::{ShardId, Term};
 
 use super::{Routing, local::Route};
-use crate::broker::{origin::InheritedRows, peers::routes::Dest};
+use crate::broker::peers::routes::Dest;
 
 /// Filters that are copied under one lock.
 const SLICE: usize = 512;
@@ -37,11 +37,6 @@ impl Routing {
             .detach();
     }
 
-    /// Keeps a retry from queuing these rows of a loaded shard again.
-    pub(crate) fn inherit_rows(&self, shard: ShardId, rows: InheritedRows) {
-        self.routes.recent.inherit(shard, rows);
-    }
-
     /// Records that all durable sessions of a shard are loaded in this term.
     pub(crate) fn shard_ready(&self, shard: ShardId, term: Term) {
         Arc::make_mut(&mut *self.routes.homes.write()).insert(shard, term);
@@ -66,6 +61,7 @@ impl Routing {
 
         Arc::make_mut(&mut *self.routes.homes.write()).remove(&shard);
         self.routes.recent.forget(dest);
+        self.common.receipts.unload(shard);
         let mut after = String::new();
         while let Some(last) = self.retained.unload_shard(shard, &after) {
             after = last;

@@ -31,7 +31,7 @@ use crate::broker::{
         PeerRequest, PeerResponse,
         routes::{self as words, RetainedPage, RetainedPageRequest},
     },
-    retry::RetryPolicy,
+    retry::{Attempt, RetryPolicy},
     routing::{Routing, publish::is_never_resent},
     ticket::{Completer, Outcome, Pending, Ticket, start},
 };
@@ -49,7 +49,7 @@ pub(super) const PAGE_BYTES: usize = 512 * 1024;
 #[derive(Debug)]
 struct Waiting {
     message: Message,
-    patience: RetryPolicy,
+    policy: RetryPolicy,
     settler: Completer,
 }
 
@@ -81,7 +81,7 @@ impl TopicQueues {
         self.count.load(Ordering::Acquire) > 0 && self.waiting.lock().topics.contains_key(topic)
     }
 
-    fn add(&self, message: Message, patience: RetryPolicy) -> Added {
+    fn add(&self, message: Message, policy: RetryPolicy) -> Added {
         let mut waiting = self.waiting.lock();
         let bytes = cost(&message);
         let is_full = self.count.load(Ordering::Acquire) >= WAITING_MAX
@@ -98,7 +98,7 @@ impl TopicQueues {
         let topic = waiting.entry(message.topic.clone()).or_default();
         topic.push_back(Waiting {
             message,
-            patience,
+            policy,
             settler,
         });
         if is_first {
@@ -112,7 +112,7 @@ impl TopicQueues {
     fn first(&self, topic: &str) -> Option<(Message, RetryPolicy)> {
         let waiting = self.waiting.lock();
         let first = waiting.topics.get(topic)?.front()?;
-        Some((first.message.clone(), first.patience))
+        Some((first.message.clone(), first.policy))
     }
 
     /// Pops a topic's first message. Returns its completer and whether more are queued.
@@ -141,7 +141,7 @@ impl Routing {
     pub(in crate::broker) fn queue_behind_retain(
         self: &Arc<Self>,
         message: Message,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
     ) -> Result<Pending, Message> {
         if self.common.is_standalone() {
             return Err(message);
@@ -153,7 +153,7 @@ impl Routing {
             return Err(message);
         }
         let topic = message.topic.clone();
-        Ok(match self.routes.topics.add(message, patience) {
+        Ok(match self.routes.topics.add(message, policy) {
             Added::Behind(pending) => pending,
             Added::First(pending) => {
                 tokio::spawn(critical(
@@ -162,11 +162,11 @@ impl Routing {
                 ));
                 pending
             },
-            Added::Full(Some(message)) if is_never_resent(&message, patience) => {
+            Added::Full(Some(message)) if is_never_resent(&message, policy) => {
                 self.common.report_not_retained(&message);
-                self.fan_out(*message, patience, Pending::Ready(Outcome::QuotaExceeded))
+                self.fan_out(*message, policy, Pending::Ready(Outcome::QuotaExceeded))
             },
-            Added::Full(_) => self.or_route_again(Outcome::QuotaExceeded, patience).into(),
+            Added::Full(_) => self.or_route_again(Outcome::QuotaExceeded, policy).into(),
         })
     }
 
@@ -193,22 +193,28 @@ impl Routing {
     pub(in crate::broker) async fn retain_at_owner(
         self: Arc<Self>,
         message: Message,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
+        mut attempt: Attempt,
     ) -> Option<Outcome> {
-        let until = Instant::now() + patience.owner_timeout();
+        let until = Instant::now() + policy.owner_timeout();
         let mut changes = self.common.nodes.changes();
         let message = Arc::new(message);
         loop {
             changes.mark_unchanged();
             let me = self.common.nodes.me();
             let outcome = match self.topic_owner(&message.topic) {
-                Some(node) if node == me => self.retain_local(&message, patience)?.outcome().await,
-                Some(node) => self.retain_remote(node, &message, patience).await?,
+                Some(node) if node == me => {
+                    self.retain_local(&message, policy, attempt)?
+                        .outcome()
+                        .await
+                },
+                Some(node) => self.retain_remote(node, &message, policy, attempt).await?,
                 None => Outcome::Unavailable,
             };
             if outcome != Outcome::Unavailable || Instant::now() >= until {
                 return Some(outcome);
             }
+            attempt = Attempt::Retry;
             drop(time::timeout(RETRY_DELAY, changes.changed()).await);
         }
     }
@@ -217,9 +223,12 @@ impl Routing {
         &self,
         node: NodeId,
         message: &Arc<Message>,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
+        attempt: Attempt,
     ) -> Option<Outcome> {
-        if patience == RetryPolicy::RetainOnly {
+        let owner_compares =
+            attempt == Attempt::Retry && self.common.nodes.oldest_release() >= Release::V0_4;
+        if attempt == Attempt::Retry && !owner_compares {
             match self.retained_get(&message.topic).await {
                 Ok(Some(stored)) if stored.received_at > message.received_at => {
                     return Some(Outcome::Done);
@@ -229,10 +238,15 @@ impl Routing {
             }
         }
 
-        let request = PeerRequest::Routes(build_retain_request(
-            Arc::clone(message),
-            patience.retries(),
-        ));
+        let request = PeerRequest::Routes(if owner_compares {
+            words::RouteRequest::RetainAgain {
+                message: Arc::clone(message),
+                should_retry: policy.retries(),
+                epoch: message.epoch,
+            }
+        } else {
+            build_retain_request(Arc::clone(message), policy.retries())
+        });
         match self
             .common
             .peers
@@ -250,21 +264,27 @@ impl Routing {
     }
 
     /// Stores a retained message whose topic this node owns. Returns `None` if it exceeds a quota.
-    fn retain_local(self: &Arc<Self>, message: &Message, patience: RetryPolicy) -> Option<Pending> {
+    fn retain_local(
+        self: &Arc<Self>,
+        message: &Message,
+        policy: RetryPolicy,
+        attempt: Attempt,
+    ) -> Option<Pending> {
         let shard = ShardId::for_key(&message.topic, self.common.ledger.shards());
         if !self.is_served(&self.routes.loaded_shards(), shard) {
             return Some(Pending::Ready(Outcome::Unavailable)); // The shard's retained messages are not loaded yet.
         }
-        self.retain(message, patience).ok()
+        self.retain(message, policy, attempt).ok()
     }
 
     /// Handles another node's request to store a retained message.
     pub(in crate::broker) fn handle_retain(
         self: &Arc<Self>,
         message: &Message,
-        is_patient: bool,
+        should_retry: bool,
+        attempt: Attempt,
     ) -> BoxFuture<'static, Result<words::RouteResponse, String>> {
-        let kept = self.retain_local(message, RetryPolicy::from_retry_flag(is_patient));
+        let kept = self.retain_local(message, RetryPolicy::from_retry_flag(should_retry), attempt);
         let is_upgraded = self.common.nodes.oldest_release() >= Release::V0_4;
         Box::pin(async move {
             let Some(kept) = kept else {
@@ -347,16 +367,16 @@ impl Routing {
 }
 
 /// Builds the request to store a message, with its publisher's epoch.
-fn build_retain_request(message: Arc<Message>, is_patient: bool) -> words::RouteRequest {
+fn build_retain_request(message: Arc<Message>, should_retry: bool) -> words::RouteRequest {
     match message.publisher_epoch() {
         Some(epoch) => words::RouteRequest::RetainFrom {
             message,
-            is_patient,
+            should_retry,
             epoch,
         },
         None => words::RouteRequest::Retain {
             message,
-            is_patient,
+            should_retry,
         },
     }
 }
@@ -367,29 +387,29 @@ async fn drain_topic(routing: Weak<Routing>, topic: String) {
         let Some(routing) = routing.upgrade() else {
             return;
         };
-        let Some((message, patience)) = routing.routes.topics.first(&topic) else {
+        let Some((message, policy)) = routing.routes.topics.first(&topic) else {
             return;
         };
         let mut kept = Some(Outcome::NoMatch);
         if message.retain {
             kept = Arc::clone(&routing)
-                .retain_at_owner(message.clone(), patience)
+                .retain_at_owner(message.clone(), policy, policy.retain_attempt())
                 .await;
         }
         // As with a local owner, a message over the quota is not delivered either if its publisher
         // will resend it. At a busy shard, this node retries only the write, which keeps the order.
-        let is_held_back = kept.is_none() || patience == RetryPolicy::Never;
+        let is_held_back = kept.is_none() || policy == RetryPolicy::Never;
         let kept = kept.unwrap_or(Outcome::QuotaExceeded);
         let is_full = kept == Outcome::QuotaExceeded;
-        let is_final = is_never_resent(&message, patience);
+        let is_final = is_never_resent(&message, policy);
         let pending = if is_full && !is_final && is_held_back {
-            routing.or_route_again(kept, patience).into()
+            routing.or_route_again(kept, policy).into()
         } else {
             if is_full && is_final {
                 routing.common.report_not_retained(&message);
             }
             let kept = routing.or_route_again(kept, RetryPolicy::RetainOnly);
-            routing.fan_out(message, patience, kept.into())
+            routing.fan_out(message, policy, kept.into())
         };
         let (settler, goes_on) = routing.routes.topics.done(&topic);
         if let Some(settler) = settler {

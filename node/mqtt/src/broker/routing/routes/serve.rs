@@ -15,8 +15,8 @@ use super::{
     lanes::Envelope,
 };
 use crate::broker::{
-    origin::Origin,
     peers::routes::{Deliver, DeliveryOutcome, Dest, OwnTopicScope, RouteResponse},
+    receipts::Origin,
     resend::source_of,
     retry::RetryPolicy,
     routing::{
@@ -157,7 +157,7 @@ impl Routing {
         if let Some(shard) = place.shard {
             own = of(shard);
             if let Some(node) = place.gateway {
-                own = own.and(self.forward_to_gateway(node, &deliver.message, envelope.patience));
+                own = own.and(self.forward_to_gateway(node, &deliver.message, envelope.policy));
             }
             remember(shard, device, &own);
         }
@@ -268,18 +268,16 @@ impl Routing {
             keys.any(|key| self.routes.recent.contains(Dest::Shard(shard), &key))
         };
         if message.qos > Qos::AtMostOnce {
-            let origin = Origin::new(message, from, envelope.id);
             receivers.retain(|receiver| {
-                let mailbox = &receiver.mailbox;
-                if needs_row(message, receiver) {
-                    !self
-                        .routes
-                        .recent
-                        .is_inherited(mailbox.shard(), origin, mailbox.client())
-                } else {
-                    !mailbox.is_durable() || !is_retry(mailbox.shard())
-                }
+                !receiver.mailbox.is_durable()
+                    || needs_row(message, receiver)
+                    || !is_retry(receiver.mailbox.shard())
             });
+            self.skip_delivered(
+                message,
+                Origin::new(message, from, envelope.id),
+                &mut receivers,
+            );
         }
         (matched, self.enqueue_in_order(from, envelope, receivers))
     }
@@ -290,7 +288,7 @@ impl From<&Deliver> for Envelope {
         Self {
             id: deliver.id,
             message: Arc::clone(&deliver.message),
-            patience: RetryPolicy::from_retry_flag(deliver.is_patient),
+            policy: RetryPolicy::from_retry_flag(deliver.should_retry),
             lender: None,
             relay: None,
         }

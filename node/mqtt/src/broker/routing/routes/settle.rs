@@ -77,29 +77,31 @@ impl Routing {
         let own_shard = device.map(|client| self.common.shard_of(&client));
         let own = kept.own;
         let is_deferred = kept.is_deferred;
-        let rows = kept.rows.into_iter().map(|(shard, pending)| {
-            let routing = &self;
-            let mut reservations = Vec::new();
-            if is_deferred {
-                reservations.push(routing.reserve(shard, routing.routes.me));
-            }
-            async move {
-                let mut failed = Failed::default();
-                let outcome = letter.patience.classify(pending.outcome().await);
-                if !outcome.is_done() && routing.routes.is_loaded(shard) {
-                    routing.routes.recent.remember_failure(
-                        Dest::Shard(shard),
-                        (routing.routes.me, letter.id, false),
-                    );
+        let rows = merge_by_shard(kept.rows)
+            .into_iter()
+            .map(|(shard, pending)| {
+                let routing = &self;
+                let mut reservations = Vec::new();
+                if is_deferred {
+                    reservations.push(routing.reserve(shard, routing.routes.me));
                 }
-                let pieces = Recipients {
-                    sessions: true,
-                    own: own == Some(shard),
-                };
-                let outcome = failed.record(shard, pieces, outcome);
-                Settled::new(outcome).and(routing.try_again(letter, failed, reservations).await)
-            }
-        });
+                async move {
+                    let mut failed = Failed::default();
+                    let outcome = letter.policy.classify(pending.outcome().await);
+                    if !outcome.is_done() && routing.routes.is_loaded(shard) {
+                        routing.routes.recent.remember_failure(
+                            Dest::Shard(shard),
+                            (routing.routes.me, letter.id, false),
+                        );
+                    }
+                    let pieces = Recipients {
+                        sessions: true,
+                        own: own == Some(shard),
+                    };
+                    let outcome = failed.record(shard, pieces, outcome);
+                    Settled::new(outcome).and(routing.try_again(letter, failed, reservations).await)
+                }
+            });
         let flights = flights
             .into_iter()
             .map(|RemoteDelivery { node, part, answer }| {
@@ -121,7 +123,7 @@ impl Routing {
                         final_response(&*routing.common.peers, node, letter.id, first).await;
                     let is_lost = answer.is_err() && !part.volatile().is_none();
                     let mut outcome =
-                        evaluate_response(&part, answer, &mut failed, own_shard, letter.patience);
+                        evaluate_response(&part, answer, &mut failed, own_shard, letter.policy);
                     if is_lost {
                         outcome = outcome.and(routing.wait_for_node(node, part.volatile(), letter));
                     }
@@ -170,6 +172,19 @@ impl Routing {
         }
         settled
     }
+}
+
+/// Combines the commits of each shard. A retry that began before all have ended would repeat the others.
+fn merge_by_shard(mut commits: Vec<(ShardId, Pending)>) -> Vec<(ShardId, Pending)> {
+    commits.sort_by_key(|(shard, _)| *shard);
+    commits.dedup_by(|(shard, commit), (previous, merged)| {
+        let is_same = shard == previous;
+        if is_same {
+            *merged = merged.clone().and(commit.clone());
+        }
+        is_same
+    });
+    commits
 }
 
 /// Returns the outcome of a response, and adds the parts to retry to `failed`.

@@ -1,6 +1,7 @@
 //! Shared subscriptions: one member in the cluster gets each message. [`umbel_core::share`] selects
-//! the next candidate, and this module sends the offers.
+//! the next candidate, and [`offer`] sends the offers.
 
+mod offer;
 mod receive;
 mod remote_inflight;
 
@@ -10,24 +11,22 @@ use tokio::time::{self, Instant};
 use umbel_core::{
     ids::NodeId,
     message::{Message, Qos},
-    share::{MemberPlacement, MemberReadiness, MemberSearch, OfferResult, SearchOutcome},
+    share::{MemberPlacement, MemberReadiness, MemberSearch, SearchOutcome},
     topic::Filter,
 };
-use umbel_storage::PeerError;
 
+use self::offer::LocalOffer;
 pub(crate) use self::remote_inflight::SharedBackups;
 use super::{
     Routing,
-    router::Receiver,
-    routes::{Envelope, FORWARD_TIMEOUT, RemoteMatches},
+    routes::{Envelope, RemoteMatches},
 };
 use crate::broker::{
-    delivery::Delivery,
-    mailbox::{EnqueueResult, Mailbox},
+    mailbox::Mailbox,
     metrics::{self, DropReason},
     peers::{
-        PeerNotification, PeerRequest, PeerResponse,
-        routes::{self as words, Dest, Picked},
+        PeerNotification,
+        routes::{self as words, Dest},
     },
     retry::RetryPolicy,
     settled::Settled,
@@ -50,16 +49,6 @@ struct MemberLookup {
     losses: u64,
 }
 
-/// The result of offering a message to local members.
-enum LocalOffer {
-    /// A member accepted the message. It is durable when this completes.
-    Accepted(Pending),
-    Full,
-    NoMember,
-    /// No member accepted the message, and at least one may not receive it.
-    Denied,
-}
-
 impl Routing {
     /// Delivers a message to one member of each group, synchronously where possible. A group
     /// without members yields `otherwise`, the outcome of the other deliveries.
@@ -67,12 +56,12 @@ impl Routing {
         self: &Arc<Self>,
         message: &Arc<Message>,
         filters: Vec<Filter>,
-        patience: RetryPolicy,
+        policy: RetryPolicy,
         otherwise: Outcome,
     ) -> Pending {
         let mut all = Pending::Ready(otherwise);
         for filter in filters {
-            let letter = self.new_envelope(message, patience);
+            let letter = self.new_envelope(message, policy);
             if message.qos == Qos::AtMostOnce {
                 all = all.and(Pending::Ready(self.share_at_most_once(&letter, &filter)));
                 continue;
@@ -102,8 +91,7 @@ impl Routing {
                 Outcome::Done => {},
                 Outcome::QuotaExceeded | Outcome::TooLarge => {
                     metrics::dropped(DropReason::QueueFull, 1);
-                    let is_told =
-                        matches!(letter.patience, RetryPolicy::Never | RetryPolicy::Bridge);
+                    let is_told = matches!(letter.policy, RetryPolicy::Never | RetryPolicy::Bridge);
                     if !(is_told && self.has_connected_member(&filter)) {
                         return Settled::DONE; // as with any subscriber whose queue is full
                     }
@@ -137,7 +125,7 @@ impl Routing {
         otherwise: Outcome,
     ) -> Pending {
         start_settled(Box::pin(async move {
-            let snapshots = self.await_snapshots(letter.patience).await;
+            let snapshots = self.await_snapshots(letter.policy).await;
             let mut found = RemoteMatches::default();
             self.routes.table().find(&letter.message.topic, &mut found);
             let mut late: Vec<_> = found.shared.into_iter().map(|found| found.filter).collect();
@@ -148,7 +136,7 @@ impl Routing {
             late.retain(|filter| !known.contains(filter));
             known.extend_from_slice(&late);
 
-            let shared = self.share(&letter.message, late, letter.patience, otherwise);
+            let shared = self.share(&letter.message, late, letter.policy, otherwise);
             let unknown = Settled::or_retry(snapshots, move |_| {
                 self.await_late_groups(letter, known, otherwise)
             });
@@ -158,10 +146,10 @@ impl Routing {
 
     /// Fails if the groups of a shard stay unknown, because its persistent sessions could miss the
     /// message. An unreachable gateway does not fail a publish.
-    async fn await_snapshots(&self, patience: RetryPolicy) -> Outcome {
+    async fn await_snapshots(&self, policy: RetryPolicy) -> Outcome {
         let began = Instant::now();
         let timeout = |dest| match dest {
-            Dest::Shard(_) => patience.owner_timeout(),
+            Dest::Shard(_) => policy.owner_timeout(),
             Dest::Node(_) => RetryPolicy::Never.owner_timeout(),
         };
         while self.routes.table().incomplete().map(timeout).max() > Some(began.elapsed()) {
@@ -176,11 +164,11 @@ impl Routing {
     }
 
     /// Wraps a message with a new ID, because each group's delivery is deduplicated separately.
-    pub(super) fn new_envelope(&self, message: &Arc<Message>, patience: RetryPolicy) -> Envelope {
+    pub(super) fn new_envelope(&self, message: &Arc<Message>, policy: RetryPolicy) -> Envelope {
         Envelope {
-            id: self.routes.next_message_id(patience),
+            id: self.routes.next_message_id(policy),
             message: Arc::clone(message),
-            patience,
+            policy,
             lender: None,
             relay: None,
         }
@@ -195,8 +183,9 @@ impl Routing {
         while let Some((at, worst)) = search.next_step() {
             let dest = match at {
                 MemberLocation::Local => {
-                    match self.offer_to_local_members(letter, filter, |_| true, worst) {
-                        LocalOffer::Accepted(_) => return Outcome::Done,
+                    let me = self.common.nodes.me();
+                    match self.offer_to_local_members(me, letter, filter, |_| true, worst) {
+                        LocalOffer::Accepted(..) => return Outcome::Done,
                         LocalOffer::Full | LocalOffer::NoMember => continue,
                         LocalOffer::Denied => {
                             is_denied = true;
@@ -266,7 +255,7 @@ impl Routing {
         filter: &Filter,
         search: &mut MemberSearch<MemberLocation>,
     ) -> Outcome {
-        let until = Instant::now() + letter.patience.owner_timeout();
+        let until = Instant::now() + letter.policy.owner_timeout();
         let mut changes = self.common.nodes.changes();
         loop {
             changes.mark_unchanged();
@@ -284,7 +273,7 @@ impl Routing {
             };
             // Never wait for an offline member. The cluster's own messages do not wait for a slow
             // one either.
-            let is_room_near = || !letter.patience.retries() && self.has_connected_member(filter);
+            let is_room_near = || !letter.policy.retries() && self.has_connected_member(filter);
             let is_final = refusal == Outcome::QuotaExceeded && self.has_seen_all(&seen);
             if is_final && !is_room_near() || Instant::now() >= until {
                 return refusal;
@@ -336,148 +325,5 @@ impl Routing {
             Dest::Node(node) => Some(node),
             Dest::Shard(shard) => self.common.nodes.owner(shard).map(|owner| owner.node),
         }
-    }
-
-    async fn offer(
-        self: &Arc<Self>,
-        letter: &Envelope,
-        filter: &Filter,
-        (at, worst): (MemberLocation, MemberReadiness),
-    ) -> OfferResult {
-        let dest = match at {
-            MemberLocation::Local => {
-                return match self.offer_to_local_members(letter, filter, |_| true, worst) {
-                    LocalOffer::Accepted(pending) => match pending.outcome().await {
-                        Outcome::QuotaExceeded => OfferResult::Unavailable, // The shard is at capacity, not the member's queue.
-                        outcome @ (Outcome::Done
-                        | Outcome::NoMatch
-                        | Outcome::TooLarge
-                        | Outcome::Unavailable) => answer_of(outcome),
-                    },
-                    LocalOffer::Full => OfferResult::Full,
-                    LocalOffer::NoMember | LocalOffer::Denied => OfferResult::NoMember,
-                };
-            },
-            MemberLocation::Remote(dest) => dest,
-        };
-        let Some(node) = self.node_of(dest) else {
-            return OfferResult::Unavailable;
-        };
-        let pick = letter.pick(filter, dest, worst == MemberReadiness::Offline);
-        if node == self.common.nodes.me() {
-            // The shard has moved to this node in the meantime.
-            let picked = self.handle_pick(node, &pick).await;
-            return picked.map_or(OfferResult::Unavailable, |reply| {
-                evaluate_response(Ok(&PeerResponse::Routes(reply)))
-            });
-        }
-        let is_lent = matches!(dest, Dest::Node(_)) && letter.message.qos > Qos::AtMostOnce;
-        if is_lent {
-            let copy = Delivery::copy_of(letter, Arc::new(filter.clone()).into());
-            if !self.keep_backup(node, letter.id, copy) {
-                return OfferResult::Full;
-            }
-        }
-        let asked = self.common.peers.request(
-            node,
-            PeerRequest::Routes(words::RouteRequest::Pick(pick)),
-            FORWARD_TIMEOUT,
-        );
-        let answer = evaluate_response(asked.await.as_ref());
-        if is_lent && answer != OfferResult::Taken {
-            self.lent.forget(node, &[letter.id]);
-        }
-        answer
-    }
-
-    /// Offers a message to local members that satisfy `holds` and are at least as ready as `worst`.
-    fn offer_to_local_members(
-        self: &Arc<Self>,
-        letter: &Envelope,
-        filter: &Filter,
-        holds: impl Fn(&Mailbox) -> bool,
-        worst: MemberReadiness,
-    ) -> LocalOffer {
-        let member = self.router.free_member(filter, &holds);
-        match member.map(|member| self.offer_to_member(letter, member)) {
-            Some(LocalOffer::Accepted(pending)) => return LocalOffer::Accepted(pending),
-            Some(LocalOffer::Full | LocalOffer::NoMember) | None
-                if worst == MemberReadiness::Free =>
-            {
-                return LocalOffer::NoMember;
-            },
-            Some(_) | None => {},
-        }
-
-        let mut refusal = LocalOffer::NoMember;
-        let mut full = None;
-        for member in self.router.members(filter, &holds, worst) {
-            let mailbox = Arc::clone(&member.mailbox);
-            match self.offer_to_member(letter, member) {
-                LocalOffer::Accepted(pending) => return LocalOffer::Accepted(pending),
-                LocalOffer::Full => full = Some(mailbox),
-                LocalOffer::NoMember => {},
-                LocalOffer::Denied => refusal = LocalOffer::Denied,
-            }
-        }
-        let Some(member) = full else {
-            return refusal;
-        };
-        self.common
-            .report_full_queue(member.client(), &letter.message.topic);
-        LocalOffer::Full
-    }
-
-    fn offer_to_member(self: &Arc<Self>, letter: &Envelope, member: Receiver) -> LocalOffer {
-        let mailbox = Arc::clone(&member.mailbox);
-        if mailbox.lock().denies(&letter.message.topic) {
-            return LocalOffer::Denied;
-        }
-        let mut batch = self.batch(letter.patience);
-        let mut delivery = self.delivery_for(&letter.message, member);
-        let lender = letter.lender.map(|node| (node, letter.id));
-        let is_acknowledged = delivery.qos > Qos::AtMostOnce;
-        if let Some(share) = &mut delivery.share {
-            share.lender = lender.filter(|_| is_acknowledged);
-        }
-        match batch.offer(&mailbox, delivery) {
-            EnqueueResult::Queued { .. } => {
-                if !is_acknowledged {
-                    self.release_backups(lender.into_iter().collect()); // A QoS 0 delivery is never acknowledged.
-                }
-                LocalOffer::Accepted(Pending::Ready(Outcome::Done))
-            },
-            EnqueueResult::ToStore { .. } | EnqueueResult::Duplicate(_) => {
-                LocalOffer::Accepted(batch.commit())
-            },
-            EnqueueResult::Full => LocalOffer::Full,
-            EnqueueResult::Absent => LocalOffer::NoMember,
-        }
-    }
-}
-
-/// Maps the outcome of a member's enqueue or commit.
-const fn answer_of(outcome: Outcome) -> OfferResult {
-    match outcome {
-        Outcome::Done | Outcome::NoMatch => OfferResult::Taken,
-        Outcome::QuotaExceeded | Outcome::TooLarge => OfferResult::Full,
-        Outcome::Unavailable => OfferResult::Unknown,
-    }
-}
-
-/// Maps the response of another node.
-fn evaluate_response(answer: Result<&PeerResponse, &PeerError>) -> OfferResult {
-    match answer {
-        Ok(PeerResponse::Routes(words::RouteResponse::Picked(Picked::Nobody))) => {
-            OfferResult::NoMember
-        },
-        Ok(PeerResponse::Routes(words::RouteResponse::Picked(Picked::Taken(delivered)))) => {
-            answer_of((*delivered).into())
-        },
-        Err(PeerError::Unknown(_)) => OfferResult::Unknown,
-        Ok(PeerResponse::Routes(_) | PeerResponse::Home(_))
-        | Err(PeerError::NotConnected(_) | PeerError::Busy(_) | PeerError::Refused { .. }) => {
-            OfferResult::Unavailable
-        },
     }
 }

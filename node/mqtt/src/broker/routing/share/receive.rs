@@ -16,9 +16,10 @@ use crate::broker::{
     mailbox::Mailbox,
     metrics::{self, DropReason},
     peers::routes::{DeliveryOutcome, Dest, Pick, Picked, RouteResponse},
+    receipts::Origin,
     retry::RetryPolicy,
     routing::{Routing, routes::Envelope},
-    ticket::{Outcome, start},
+    ticket::{Outcome, Pending, start},
 };
 
 impl Routing {
@@ -34,7 +35,7 @@ impl Routing {
         };
         Box::pin(async move {
             Ok(RouteResponse::Picked(match given {
-                LocalOffer::Accepted(pending) => match pending.outcome().await {
+                LocalOffer::Accepted(_, pending) => match pending.outcome().await {
                     // As an outcome, this would mean that the member's queue is full.
                     Outcome::QuotaExceeded => return Err("the shard is at capacity".to_owned()),
                     outcome @ (Outcome::Done
@@ -72,7 +73,7 @@ impl Routing {
         let letter = Envelope {
             id: pick.id,
             message: Arc::clone(&pick.message),
-            patience: RetryPolicy::from_retry_flag(pick.is_patient),
+            policy: RetryPolicy::from_retry_flag(pick.should_retry),
             lender: matches!(pick.dest, Dest::Node(_)).then_some(from),
             relay: None,
         };
@@ -85,14 +86,24 @@ impl Routing {
         let name = (from, pick.id, false);
         let known = self.routes.recent.outcome(pick.dest, &name);
         if let Some(known) = known.filter(|_| is_named) {
-            return Ok(LocalOffer::Accepted(known));
+            return Ok(LocalOffer::Accepted(pick.dest, known));
         }
+        let origin = Origin::new(&pick.message, from, pick.id);
+        if let Dest::Shard(shard) = pick.dest
+            && !self.common.receipts.sessions(shard, origin).is_empty()
+        {
+            return Ok(LocalOffer::Accepted(
+                pick.dest,
+                Pending::Ready(Outcome::Done),
+            ));
+        }
+
         let holds = |member: &Mailbox| match pick.dest {
             Dest::Node(_) => !member.is_durable(),
             Dest::Shard(shard) => member.is_durable() && member.shard() == shard,
         };
-        let given = self.offer_to_local_members(&letter, &filter, holds, worst);
-        if let LocalOffer::Accepted(taken) = &given
+        let given = self.offer_to_local_members(from, &letter, &filter, holds, worst);
+        if let LocalOffer::Accepted(_, taken) = &given
             && is_named
         {
             self.routes.recent.remember(pick.dest, name, taken.clone());
@@ -121,7 +132,7 @@ impl Envelope {
             filter: filter.as_str().to_owned(),
             dest,
             absent_too,
-            is_patient: self.patience.retries(),
+            should_retry: self.policy.retries(),
         }
     }
 }

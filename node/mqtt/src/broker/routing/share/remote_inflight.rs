@@ -58,7 +58,8 @@ pub(crate) struct SharedBackups {
 
 impl SharedBackups {
     /// Stores a backup. Returns false if the limit is reached.
-    fn keep(&self, node: NodeId, id: MessageId, copy: Backup) -> bool {
+    pub(super) fn keep(&self, node: NodeId, id: MessageId, boot: Boot, delivery: Delivery) -> bool {
+        let copy = Backup { boot, delivery };
         let bytes = cost(&copy.delivery.message);
         let mut copies = self.copies.lock();
         if copies.bytes + bytes > BYTES_MAX {
@@ -76,21 +77,24 @@ impl SharedBackups {
         true
     }
 
-    /// Drops backups.
-    pub(crate) fn forget(&self, node: NodeId, ids: &[MessageId]) {
+    /// Drops backups, and returns how many of them existed.
+    pub(crate) fn forget(&self, node: NodeId, ids: &[MessageId]) -> usize {
         let mut copies = self.copies.lock();
         let BackupMap { nodes, bytes } = &mut *copies;
         let Some(of_node) = nodes.get_mut(&node) else {
-            return;
+            return 0;
         };
+        let mut count = 0;
         for id in ids {
             if let Some(copy) = of_node.remove(id) {
                 *bytes -= cost(&copy.delivery.message);
+                count += 1;
             }
         }
         if of_node.is_empty() {
             nodes.remove(&node);
         }
+        count
     }
 
     /// Takes the backups for members on failed nodes.
@@ -114,15 +118,12 @@ impl SharedBackups {
 }
 
 impl Routing {
-    /// Stores a backup of a message for a remote member. Returns false if the limit is reached.
-    pub(super) fn keep_backup(&self, node: NodeId, id: MessageId, delivery: Delivery) -> bool {
+    /// Returns the incarnation of a member's node, unless it is gone or reports no acknowledgments.
+    pub(super) fn boot_for_backup(&self, node: NodeId) -> Option<Boot> {
         if self.common.nodes.oldest_release() < Release::V0_2 {
-            return true;
+            return None;
         }
-        let Some(boot) = self.routes.table().boot_of(node) else {
-            return true; // The node is already gone.
-        };
-        self.lent.keep(node, id, Backup { boot, delivery })
+        self.routes.table().boot_of(node)
     }
 
     /// Takes the messages of members on failed nodes, for redelivery.
@@ -164,7 +165,7 @@ impl Routing {
         }
     }
 
-    fn is_alive(&self, node: NodeId, boot: Boot) -> bool {
+    pub(super) fn is_alive(&self, node: NodeId, boot: Boot) -> bool {
         let peers = self.common.nodes.peers();
         peers.iter().any(|peer| {
             peer.node == node

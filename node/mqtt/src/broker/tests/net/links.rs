@@ -168,6 +168,27 @@ fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> T {
     codec::decode_body(body).expect("decodes")
 }
 
+impl TestCluster {
+    /// Loses the responses to the requests of `from`, although they are executed. [`Self::heal`] ends that.
+    pub(in super::super) fn lose_responses(&self, from: u64, to: u64) {
+        self.links
+            .inner
+            .lock()
+            .broken
+            .insert((NodeId(to), NodeId(from)));
+    }
+
+    /// Removes the oldest held proposal, so that the test decides its outcome.
+    pub(in super::super) fn take_stalled(&self, shard: ShardId, term: Term) -> Stalled {
+        let mut inner = self.links.inner.lock();
+        inner
+            .stalled
+            .get_mut(&(shard, term))
+            .expect("stalled")
+            .remove(0)
+    }
+}
+
 /// One node's end of the links.
 pub(super) struct TestPeers {
     pub(super) me: NodeId,

@@ -17,7 +17,7 @@ fn letter(count: u64, bytes: usize) -> Envelope {
             count,
         },
         message: Arc::new(message),
-        patience: RetryPolicy::Never,
+        policy: RetryPolicy::Never,
         lender: None,
         relay: None,
     }
@@ -82,7 +82,7 @@ fn a_message_behind_a_waiting_will_times_out_first() {
         Recipients::SESSIONS,
     );
     let will = Envelope {
-        patience: RetryPolicy::Will,
+        policy: RetryPolicy::Will,
         ..letter(1, 0)
     };
     let (will, _) = lanes.add(shard, pieces, &will);
@@ -104,7 +104,7 @@ fn a_qos_2_message_of_an_mqtt_3_client_keeps_its_id_through_a_partition() {
     let lanes = RetryQueues::default();
     let shard = RetryTarget::Owner(ShardId(3));
     let mut envelope = letter(7, 0);
-    envelope.patience = RetryPolicy::NeverLegacyClient;
+    envelope.policy = RetryPolicy::NeverLegacyClient;
     Arc::make_mut(&mut envelope.message).qos = Qos::ExactlyOnce;
     let began = Instant::now();
     let (pending, _) = lanes.add(shard, Recipients::SESSIONS, &envelope);

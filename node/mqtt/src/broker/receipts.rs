@@ -1,0 +1,339 @@
+//! Records which durable sessions have a message, so that a retry skips them.
+//!
+//! Each proposal of queue rows includes one receipt row. The receipt outlives the acknowledged rows, and
+//! the shard's next owner loads it. Receipts overwrite each other in a fixed number of slots, so they
+//! need no expiry.
+//!
+//! A missing receipt can cause a duplicate, but a false one loses a message. A receipt therefore counts
+//! only after its commit. After an unknown outcome, it is deleted together with its rows.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    ids::{ClientId, NodeId, ShardId, Term},
+    message::Message,
+    time::Timestamp,
+};
+use umbel_storage::{ProposeError, Table, Write};
+
+use super::{peers::routes::MessageId, rows};
+
+/// Receipts per shard. A new owner reads them all before it serves the shard.
+const SLOTS: u16 = 2_048;
+/// Sessions in the receipts of all shards, at 8 bytes each. Covers two broadcasts to a million devices.
+const SESSIONS_MAX: usize = 1 << 21;
+
+/// The identity of a message in the cluster. Part of the stored format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    /// Orders origins by age, and distinguishes them if a restored cluster reuses the other fields.
+    received_at: Timestamp,
+    gateway: NodeId,
+    id: MessageId,
+}
+
+impl Origin {
+    pub(crate) const fn new(message: &Message, gateway: NodeId, id: MessageId) -> Self {
+        Self {
+            received_at: message.received_at,
+            gateway,
+            id,
+        }
+    }
+
+    /// Identifies a session in this message's receipts. The seed keeps a collision from recurring.
+    pub(crate) fn session_hash(self, client: &ClientId) -> u64 {
+        client.stable_hash(self.id.count)
+    }
+}
+
+/// The sessions that got a message in one proposal. Part of the stored format.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeliveryReceipt {
+    pub(crate) origin: Origin,
+    /// The message needs several proposals in one shard.
+    pub(crate) is_split: bool,
+    /// See [`Origin::session_hash`].
+    pub(crate) sessions: Vec<u64>,
+}
+
+impl DeliveryReceipt {
+    const fn source(&self) -> Source {
+        Source {
+            gateway: self.origin.gateway,
+            is_split: self.is_split,
+        }
+    }
+}
+
+/// A receipt and the number of its row.
+#[derive(Debug)]
+pub(crate) struct ReceiptRow {
+    pub(crate) slot: u16,
+    pub(crate) receipt: DeliveryReceipt,
+}
+
+impl ReceiptRow {
+    const fn key(&self) -> Key {
+        (self.receipt.origin, self.slot)
+    }
+}
+
+/// The origin and the slot of a receipt.
+type Key = (Origin, u16);
+
+/// Sources share the limits fairly. Other traffic then evicts neither the last receipts of a gateway
+/// whose link is down, nor those of a running broadcast.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    gateway: NodeId,
+    is_split: bool,
+}
+
+#[derive(Default)]
+struct Usage {
+    /// Oldest first.
+    keys: VecDeque<Key>,
+    sessions: usize,
+}
+
+struct Entry {
+    session_count: usize,
+    /// Empty until the commit.
+    committed: Vec<u64>,
+}
+
+#[derive(Default)]
+struct ShardReceipts {
+    /// The term in which the shard was loaded.
+    term: Term,
+    entries: BTreeMap<Key, Entry>,
+    sources: BTreeMap<Source, Usage>,
+    free: VecDeque<u16>,
+}
+
+impl ShardReceipts {
+    fn new(term: Term, mut stored: Vec<ReceiptRow>) -> Self {
+        let used: BTreeSet<u16> = stored.iter().map(|row| row.slot).collect();
+        let mut receipts = Self {
+            term,
+            free: (0..SLOTS).filter(|slot| !used.contains(slot)).collect(),
+            ..Self::default()
+        };
+        stored.sort_unstable_by_key(ReceiptRow::key);
+        for row in stored {
+            receipts.insert(&row);
+            receipts.confirm(row);
+        }
+        receipts
+    }
+
+    fn insert(&mut self, row: &ReceiptRow) {
+        let entry = Entry {
+            session_count: row.receipt.sessions.len(),
+            committed: Vec::new(),
+        };
+        let usage = self.sources.entry(row.receipt.source()).or_default();
+        usage.keys.push_back(row.key());
+        usage.sessions += entry.session_count;
+        self.entries.insert(row.key(), entry);
+    }
+
+    fn confirm(&mut self, row: ReceiptRow) {
+        if let Some(entry) = self.entries.get_mut(&row.key()) {
+            entry.committed = row.receipt.sessions;
+        }
+    }
+
+    /// Frees the slot of a rejected proposal, so that retries at a busy shard evict nothing.
+    fn release(&mut self, row: &ReceiptRow) {
+        if let Some(usage) = self.sources.get_mut(&row.receipt.source())
+            && let Some(index) = usage.keys.iter().rposition(|key| *key == row.key())
+            && let Some(entry) = self.entries.remove(&row.key())
+        {
+            usage.keys.remove(index);
+            usage.sessions -= entry.session_count;
+            self.free.push_front(row.slot);
+        }
+    }
+
+    /// Drops the oldest receipt of the largest source, and returns its slot.
+    fn evict(&mut self, size: fn(&Usage) -> usize) -> Option<u16> {
+        let usage = self.sources.values_mut().max_by_key(|usage| size(usage))?;
+        let (origin, slot) = usage.keys.pop_front()?;
+        usage.sessions -= self.entries.remove(&(origin, slot))?.session_count;
+        Some(slot)
+    }
+
+    fn session_count(&self) -> usize {
+        self.sources.values().map(|usage| usage.sessions).sum()
+    }
+}
+
+/// The recent receipts of this node's shards.
+pub(crate) struct Receipts(Box<[Mutex<ShardReceipts>]>);
+
+impl Receipts {
+    pub(crate) fn new(shards: u16) -> Self {
+        let empty = |_| Mutex::new(ShardReceipts::new(Term::default(), Vec::new()));
+        Self((0..shards).map(empty).collect())
+    }
+
+    pub(crate) fn load(&self, shard: ShardId, term: Term, stored: Vec<ReceiptRow>) {
+        if let Some(mut receipts) = self.lock(shard) {
+            *receipts = ShardReceipts::new(term, stored);
+        }
+    }
+
+    pub(crate) fn unload(&self, shard: ShardId) {
+        if let Some(mut receipts) = self.lock(shard) {
+            *receipts = ShardReceipts::default();
+        }
+    }
+
+    /// Returns the hashes of the sessions for which the message is committed.
+    pub(crate) fn sessions(&self, shard: ShardId, origin: Origin) -> BTreeSet<u64> {
+        let Some(receipts) = self.lock(shard) else {
+            return BTreeSet::new();
+        };
+        let entries = receipts.entries.range((origin, 0)..=(origin, u16::MAX));
+        entries
+            .flat_map(|(_, entry)| &entry.committed)
+            .copied()
+            .collect()
+    }
+
+    /// Assigns a slot to the receipt of a proposal, and passes the changes of rows to `write`. Returns
+    /// `None` if the shard is not loaded in this term.
+    pub(crate) fn reserve(
+        &self,
+        shard: ShardId,
+        term: Term,
+        receipt: DeliveryReceipt,
+        mut write: impl FnMut(Write),
+    ) -> Option<ReceiptRow> {
+        let mut receipts = self.lock(shard).filter(|receipts| receipts.term == term)?;
+        while receipts.session_count() > SESSIONS_MAX / self.0.len() {
+            let slot = receipts.evict(|usage| usage.sessions)?;
+            receipts.free.push_back(slot);
+            write(Write::delete(Table::Queue, rows::receipt_key(slot)));
+        }
+
+        let free = receipts.free.pop_front();
+        let slot = free.or_else(|| receipts.evict(|usage| usage.keys.len()))?;
+        let row = ReceiptRow { slot, receipt };
+        receipts.insert(&row);
+        drop(receipts);
+
+        write(rows::receipt(&row));
+        Some(row)
+    }
+
+    /// Records the outcome of a receipt's proposal.
+    pub(crate) fn settle(
+        &self,
+        shard: ShardId,
+        term: Term,
+        row: ReceiptRow,
+        outcome: Result<(), ProposeError>,
+    ) {
+        let Some(mut receipts) = self.lock(shard).filter(|receipts| receipts.term == term) else {
+            return;
+        };
+        match outcome {
+            Ok(()) => receipts.confirm(row),
+            // The slot stays reserved, because the deletion of its row follows later.
+            Err(ProposeError::Unknown) => {},
+            Err(_) => receipts.release(&row),
+        }
+    }
+
+    fn lock(&self, shard: ShardId) -> Option<MutexGuard<'_, ShardReceipts>> {
+        self.0.get(usize::from(shard.0)).map(Mutex::lock)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_storage::Boot;
+
+    use super::*;
+
+    const SHARD: ShardId = ShardId(0);
+
+    fn origin(gateway: u64, count: u64) -> Origin {
+        Origin {
+            received_at: Timestamp::from_millis(1_000),
+            gateway: NodeId(gateway),
+            id: MessageId {
+                boot: Boot(5),
+                count,
+            },
+        }
+    }
+
+    fn propose(
+        receipts: &Receipts,
+        origin: Origin,
+        sessions: u64,
+        outcome: Result<(), ProposeError>,
+    ) -> Vec<Write> {
+        let receipt = DeliveryReceipt {
+            origin,
+            is_split: false,
+            sessions: (0..sessions).collect(),
+        };
+        let mut writes = Vec::new();
+        let row = receipts.reserve(SHARD, Term::default(), receipt, |write| writes.push(write));
+        receipts.settle(SHARD, Term::default(), row.expect("loaded"), outcome);
+        writes
+    }
+
+    #[test]
+    fn the_stored_format_is_stable() {
+        let bytes = hex::decode("01fbe80304050600020001").unwrap();
+        let row = rows::decode_receipt(&[0, 0, 7], &bytes).unwrap();
+        assert_eq!((row.slot, row.receipt.origin), (7, origin(4, 6)));
+        assert_eq!(
+            propose(&Receipts::new(1), origin(4, 6), 2, Ok(())),
+            [Write::put(Table::Queue, [0, 0, 0], bytes)]
+        );
+    }
+
+    #[test]
+    fn a_busy_gateway_reuses_only_its_own_slots() {
+        let receipts = Receipts::new(1);
+        propose(&receipts, origin(1, 0), 1, Ok(()));
+        for count in 0..5_000 {
+            let writes = propose(&receipts, origin(2, count), 1, Ok(()));
+            assert_eq!(writes.len(), 1);
+            assert!(writes[0].key < rows::receipt_key(SLOTS));
+        }
+        assert_eq!(receipts.sessions(SHARD, origin(1, 0)).len(), 1);
+        assert!(receipts.sessions(SHARD, origin(2, 0)).is_empty());
+    }
+
+    #[test]
+    fn failed_proposals_neither_count_nor_evict() {
+        let receipts = Receipts::new(1);
+        propose(&receipts, origin(1, 0), 1, Ok(()));
+        propose(&receipts, origin(1, 1), 1, Err(ProposeError::Unknown));
+        for _ in 0..5_000 {
+            propose(&receipts, origin(1, 1), 1, Err(ProposeError::Busy));
+        }
+        assert_eq!(receipts.sessions(SHARD, origin(1, 0)).len(), 1);
+        assert!(receipts.sessions(SHARD, origin(1, 1)).is_empty());
+    }
+
+    #[test]
+    fn receipts_with_many_sessions_are_deleted_early() {
+        let receipts = Receipts::new(64);
+        propose(&receipts, origin(1, 0), 20_000, Ok(()));
+        propose(&receipts, origin(1, 1), 20_000, Ok(()));
+        let writes = propose(&receipts, origin(1, 2), 1, Ok(()));
+        assert_eq!(writes[0], Write::delete(Table::Queue, rows::receipt_key(0)));
+        assert_eq!(receipts.sessions(SHARD, origin(1, 1)).len(), 20_000);
+    }
+}

@@ -1,0 +1,82 @@
+//! Keeps a late or retried write from replacing a newer retained message or deletion.
+//!
+//! Only a retry compares receive times. A first attempt must not depend on the clocks of two gateways.
+
+use umbel_core::{message::Message, time::Timestamp};
+use umbel_storage::ProposeError;
+
+use super::{Inner, RetainedStore};
+use crate::broker::{lifetime::CLOCK_SKEW_TOLERANCE, retry::Attempt};
+
+/// A proposed deletion. The index has no entry for its topic.
+#[derive(Debug)]
+pub(super) struct Deletion {
+    pub(super) version: u64,
+    message: Message,
+}
+
+impl Inner {
+    /// Records a deletion under the next version.
+    pub(super) fn begin_deletion(&mut self, message: &Message) {
+        let deletion = Deletion {
+            version: self.version + 1,
+            message: message.clone(),
+        };
+        self.deletions.insert(message.topic.clone(), deletion);
+    }
+
+    pub(super) fn end_deletion(&mut self, topic: &str, version: u64) {
+        if self
+            .deletions
+            .get(topic)
+            .is_some_and(|deletion| deletion.version == version)
+        {
+            self.deletions.remove(topic);
+        }
+    }
+
+    fn uncommitted(&self, topic: &str) -> Option<&Message> {
+        match self.index.get(topic) {
+            Some(entry) => entry.on_its_way.as_deref(),
+            None => self.deletions.get(topic).map(|deletion| &deletion.message),
+        }
+    }
+}
+
+impl RetainedStore {
+    /// Returns the outcome of a write that must not be proposed. It succeeds as if it had arrived in
+    /// time and had then been replaced.
+    pub(super) fn outcome_if_superseded(
+        &self,
+        inner: &Inner,
+        message: &Message,
+        attempt: Attempt,
+    ) -> Option<Result<(), ProposeError>> {
+        if inner.writers.is_late(message) {
+            return Some(Ok(()));
+        }
+        if attempt == Attempt::First {
+            return None;
+        }
+
+        let now = self.common.now();
+        let stored = self.read_row(&message.topic);
+        if stored.is_some_and(|stored| supersedes(&stored, message, now)) {
+            return Some(Ok(()));
+        }
+        // The newer write can still fail, so the caller must retry after it.
+        supersedes(inner.uncommitted(&message.topic)?, message, now)
+            .then_some(Err(ProposeError::Unknown))
+    }
+}
+
+fn supersedes(other: &Message, retried: &Message, now: Timestamp) -> bool {
+    // A paused gateway receives the messages of an old connection late.
+    let is_from_older_connection = other.publisher == retried.publisher
+        && other
+            .publisher_epoch()
+            .is_some_and(|epoch| epoch < retried.epoch);
+    // A time in the future comes from a clock that was set back since.
+    let is_plausible = other.received_at <= now + CLOCK_SKEW_TOLERANCE;
+    other.received_at > retried.received_at && is_plausible && !is_from_older_connection
+}

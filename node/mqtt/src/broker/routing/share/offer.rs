@@ -1,0 +1,268 @@
+//! Offers a message to the members of a group at one location.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep};
+use umbel_core::{
+    ids::NodeId,
+    message::Qos,
+    share::{MemberReadiness, OfferResult},
+    topic::Filter,
+};
+use umbel_storage::PeerError;
+
+use super::MemberLocation;
+use crate::broker::{
+    delivery::Delivery,
+    mailbox::{EnqueueResult, Mailbox},
+    peers::{
+        PeerRequest, PeerResponse,
+        routes::{Dest, Picked, RouteRequest, RouteResponse},
+    },
+    receipts::Origin,
+    routing::{
+        Routing,
+        router::Receiver,
+        routes::{Envelope, FORWARD_TIMEOUT},
+    },
+    ticket::{Outcome, Pending},
+};
+
+/// Time for which an offer with an unknown result is repeated. Outlasts a failover, and ends before a
+/// session stops retrying.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The result of offering a message to local members.
+pub(super) enum LocalOffer {
+    /// A member at this destination accepted the message. It is durable when this completes.
+    Accepted(Dest, Pending),
+    Full,
+    NoMember,
+    /// No member accepted the message, and at least one may not receive it.
+    Denied,
+}
+
+/// An offer to one destination. Idempotent: the destination recognizes the message ID.
+struct Offer<'a> {
+    routing: &'a Arc<Routing>,
+    envelope: &'a Envelope,
+    filter: &'a Filter,
+    dest: Dest,
+    worst: MemberReadiness,
+}
+
+impl Offer<'_> {
+    /// Keeps a backup of a message for a clean session.
+    async fn send_with_backup(&self) -> OfferResult {
+        if self.envelope.message.qos == Qos::AtMostOnce {
+            return self.send().await;
+        }
+        let id = self.envelope.id;
+        let mut backup_node = None;
+        if let Dest::Node(node) = self.dest
+            && let Some(boot) = self.routing.boot_for_backup(node)
+        {
+            let copy = Delivery::copy_of(self.envelope, Arc::new(self.filter.clone()).into());
+            if !self.routing.lent.keep(node, id, boot, copy) {
+                return OfferResult::Full;
+            }
+            backup_node = Some(node);
+        }
+
+        let mut result = self.send().await;
+        if result == OfferResult::Unknown {
+            result = Box::pin(self.confirm()).await;
+        }
+
+        if result != OfferResult::Taken
+            && backup_node.is_some_and(|node| self.routing.lent.forget(node, &[id]) == 0)
+        {
+            // A member has acknowledged the message, or its node failed and the backup is being redelivered.
+            return OfferResult::Taken;
+        }
+        result
+    }
+
+    /// Repeats an offer with an unknown result, so that no second member gets the message.
+    async fn confirm(&self) -> OfferResult {
+        let until = Instant::now() + CONFIRM_TIMEOUT;
+        let process = match self.dest {
+            Dest::Node(node) => match self.routing.boot_for_backup(node) {
+                Some(boot) => Some((node, boot)),
+                None => return OfferResult::Unknown,
+            },
+            // The shard's next owner has the receipt.
+            Dest::Shard(_) => None,
+        };
+        while Instant::now() < until
+            && process.is_none_or(|(node, boot)| self.routing.is_alive(node, boot))
+        {
+            let result = self.send().await;
+            if !matches!(result, OfferResult::Unknown | OfferResult::Unavailable) {
+                return result;
+            }
+            sleep(CONFIRM_INTERVAL).await;
+        }
+        OfferResult::Unknown
+    }
+
+    async fn send(&self) -> OfferResult {
+        let common = &self.routing.common;
+        let Some(node) = self.routing.node_of(self.dest) else {
+            return OfferResult::Unavailable;
+        };
+        let absent_too = self.worst == MemberReadiness::Offline;
+        let pick = self.envelope.pick(self.filter, self.dest, absent_too);
+        if node == common.nodes.me() {
+            let picked = self.routing.handle_pick(node, &pick).await;
+            return picked.map_or(OfferResult::Unavailable, |response| {
+                evaluate_response(Ok(&PeerResponse::Routes(response)))
+            });
+        }
+
+        let request = PeerRequest::Routes(RouteRequest::Pick(pick));
+        let response = common.peers.request(node, request, FORWARD_TIMEOUT).await;
+        evaluate_response(response.as_ref())
+    }
+}
+
+impl Routing {
+    pub(super) async fn offer(
+        self: &Arc<Self>,
+        envelope: &Envelope,
+        filter: &Filter,
+        (at, worst): (MemberLocation, MemberReadiness),
+    ) -> OfferResult {
+        let offer_to = |dest| Offer {
+            routing: self,
+            envelope,
+            filter,
+            dest,
+            worst,
+        };
+        if let MemberLocation::Remote(dest) = at {
+            return offer_to(dest).send_with_backup().await;
+        }
+
+        let me = self.common.nodes.me();
+        match self.offer_to_local_members(me, envelope, filter, |_| true, worst) {
+            // The log rejected the row at once, so nothing was written.
+            LocalOffer::Accepted(_, Pending::Ready(Outcome::Unavailable)) => {
+                OfferResult::Unavailable
+            },
+            LocalOffer::Accepted(dest, commit) => match commit.outcome().await {
+                // The shard is at capacity, not the member's queue.
+                Outcome::QuotaExceeded => OfferResult::Unavailable,
+                Outcome::Unavailable => Box::pin(offer_to(dest).confirm()).await,
+                outcome @ (Outcome::Done | Outcome::NoMatch | Outcome::TooLarge) => {
+                    answer_of(outcome)
+                },
+            },
+            LocalOffer::Full => OfferResult::Full,
+            LocalOffer::NoMember | LocalOffer::Denied => OfferResult::NoMember,
+        }
+    }
+
+    /// Offers a message to local members that satisfy `holds` and are at least as ready as `worst`.
+    pub(super) fn offer_to_local_members(
+        self: &Arc<Self>,
+        gateway: NodeId,
+        envelope: &Envelope,
+        filter: &Filter,
+        holds: impl Fn(&Mailbox) -> bool,
+        worst: MemberReadiness,
+    ) -> LocalOffer {
+        let member = self.router.free_member(filter, &holds);
+        match member.map(|member| self.offer_to_member(gateway, envelope, member)) {
+            Some(accepted @ LocalOffer::Accepted(..)) => return accepted,
+            Some(LocalOffer::Full | LocalOffer::NoMember) | None
+                if worst == MemberReadiness::Free =>
+            {
+                return LocalOffer::NoMember;
+            },
+            Some(_) | None => {},
+        }
+
+        let mut refusal = LocalOffer::NoMember;
+        let mut full = None;
+        for member in self.router.members(filter, &holds, worst) {
+            let mailbox = Arc::clone(&member.mailbox);
+            match self.offer_to_member(gateway, envelope, member) {
+                accepted @ LocalOffer::Accepted(..) => return accepted,
+                LocalOffer::Full => full = Some(mailbox),
+                LocalOffer::NoMember => {},
+                LocalOffer::Denied => refusal = LocalOffer::Denied,
+            }
+        }
+        let Some(member) = full else {
+            return refusal;
+        };
+        self.common
+            .report_full_queue(member.client(), &envelope.message.topic);
+        LocalOffer::Full
+    }
+
+    fn offer_to_member(
+        self: &Arc<Self>,
+        gateway: NodeId,
+        envelope: &Envelope,
+        member: Receiver,
+    ) -> LocalOffer {
+        let mailbox = Arc::clone(&member.mailbox);
+        if mailbox.lock().denies(&envelope.message.topic) {
+            return LocalOffer::Denied;
+        }
+        let dest = if mailbox.is_durable() {
+            Dest::Shard(mailbox.shard())
+        } else {
+            Dest::Node(self.common.nodes.me())
+        };
+
+        let origin = Origin::new(&envelope.message, gateway, envelope.id);
+        let mut batch = self.batch(envelope.policy).with_receipts(origin);
+        let mut delivery = self.delivery_for(&envelope.message, member);
+        let lender = envelope.lender.map(|node| (node, envelope.id));
+        let is_acknowledged = delivery.qos > Qos::AtMostOnce;
+        if let Some(share) = &mut delivery.share {
+            share.lender = lender.filter(|_| is_acknowledged);
+        }
+        match batch.offer(&mailbox, delivery) {
+            EnqueueResult::Queued { .. } => {
+                if !is_acknowledged {
+                    self.release_backups(lender.into_iter().collect()); // A QoS 0 delivery is never acknowledged.
+                }
+                LocalOffer::Accepted(dest, Pending::Ready(Outcome::Done))
+            },
+            EnqueueResult::ToStore { .. } | EnqueueResult::Duplicate(_) => {
+                LocalOffer::Accepted(dest, batch.commit())
+            },
+            EnqueueResult::Full => LocalOffer::Full,
+            EnqueueResult::Absent => LocalOffer::NoMember,
+        }
+    }
+}
+
+/// Maps the outcome of a member's enqueue or commit.
+const fn answer_of(outcome: Outcome) -> OfferResult {
+    match outcome {
+        Outcome::Done | Outcome::NoMatch => OfferResult::Taken,
+        Outcome::QuotaExceeded | Outcome::TooLarge => OfferResult::Full,
+        Outcome::Unavailable => OfferResult::Unknown,
+    }
+}
+
+/// Maps the response of another node.
+fn evaluate_response(answer: Result<&PeerResponse, &PeerError>) -> OfferResult {
+    match answer {
+        Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Nobody))) => OfferResult::NoMember,
+        Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Taken(delivered)))) => {
+            answer_of((*delivered).into())
+        },
+        Err(PeerError::Unknown(_)) => OfferResult::Unknown,
+        Ok(PeerResponse::Routes(_) | PeerResponse::Home(_))
+        | Err(PeerError::NotConnected(_) | PeerError::Busy(_) | PeerError::Refused { .. }) => {
+            OfferResult::Unavailable
+        },
+    }
+}
