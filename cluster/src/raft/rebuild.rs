@@ -2,7 +2,8 @@
 //!
 //! The group is stopped meanwhile. The entries that raise the shadow versions precede the new
 //! membership in the log, so the shard never serves an old version. After a crash, the rebuild
-//! continues after the last raised shadow.
+//! continues after the last raised shadow. A row that does not decode stays as it is, and fails only
+//! its own device.
 
 use std::{collections::BTreeSet, error::Error, sync::Arc};
 
@@ -87,16 +88,12 @@ impl Rebuilder {
         );
 
         let count = self.blocking(Self::versions_to_skip).await?;
-        let floor = self
-            .deps
-            .state
-            .get(shard, Table::Shadow, DEFAULT_SHADOW_TOMBSTONE_KEY)?;
         let mut writes = match self.resume_key()? {
             Some(after) => {
                 self.blocking(move |this| this.raise_shadows(&after, count))
                     .await?
             },
-            None => vec![versions::raise_floor(floor.as_deref(), count)?],
+            None => vec![self.blocking(move |this| this.raise_floor(count)).await?],
         };
         while let Some(after) = writes.last().map(|write| write.key.clone()) {
             let batch = Batch::encode(
@@ -164,7 +161,7 @@ impl Rebuilder {
         if request.rebuild.loss == Loss::RecentWrites {
             for table in [Table::Shadow, Table::Device] {
                 let changed_at =
-                    |key: &[u8], row: &[u8]| Ok(versions::changed_at(table, key, row)?);
+                    |key: &[u8], row: &[u8]| versions::changed_at(table, key, row).ok();
                 latest = latest.max(self.maximum(request.shard, table, changed_at)?);
             }
             return Ok(versions::versions_to_skip(request.now.since(latest)));
@@ -172,22 +169,40 @@ impl Rebuilder {
 
         // The replica may lack whole shadows, and the increases of earlier repairs. Other shards
         // show which versions were in use before a restore created this cluster.
-        let version = |_: &[u8], row: &[u8]| Ok(decode_shadow(row)?.version);
-        let highest = request
-            .references
-            .iter()
-            .filter_map(|shard| self.maximum(*shard, Table::Shadow, version).ok())
-            .max();
+        let highest = self.highest_version(&request.references);
         let by_age =
             versions::versions_to_skip(request.now.since(latest)) * request.rebuild.generation();
-        Ok(highest.unwrap_or(0) + by_age.min(versions::SKIPPED_MAX))
+        Ok(highest + by_age.min(versions::SKIPPED_MAX))
+    }
+
+    fn highest_version(&self, shards: &[ShardId]) -> u64 {
+        let version = |_: &[u8], row: &[u8]| Some(decode_shadow(row).ok()?.version);
+        shards
+            .iter()
+            .filter_map(|shard| self.maximum(*shard, Table::Shadow, version).ok())
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Replaces an undecodable floor with the highest known version, because every new shadow needs it.
+    fn raise_floor(&self, count: u64) -> Result<Write> {
+        let shard = self.request.shard;
+        let floor = self
+            .deps
+            .state
+            .get(shard, Table::Shadow, DEFAULT_SHADOW_TOMBSTONE_KEY)?;
+        Ok(versions::raise_floor(floor.as_deref(), count).or_else(|error| {
+            tracing::warn!(%shard, %error, "cannot decode the first version of new shadows; the repair estimates it");
+            let highest = self.highest_version(&[shard]).max(self.highest_version(&self.request.references));
+            versions::raise_floor(None, highest.saturating_add(count))
+        })?)
     }
 
     fn maximum<T: Ord + Default>(
         &self,
         shard: ShardId,
         table: Table,
-        value: impl Fn(&[u8], &[u8]) -> Result<T>,
+        value: impl Fn(&[u8], &[u8]) -> Option<T>,
     ) -> Result<T> {
         let mut maximum = T::default();
         let mut after: Option<Vec<u8>> = None;
@@ -200,7 +215,7 @@ impl Rebuilder {
                 return Ok(maximum);
             }
             for (key, row) in page {
-                maximum = maximum.max(value(&key, &row)?);
+                maximum = maximum.max(value(&key, &row).unwrap_or_default());
                 after = Some(key);
             }
         }
@@ -223,14 +238,27 @@ impl Rebuilder {
             }
             let mut bytes = 0;
             for (key, row) in page {
-                writes.push(versions::raise_shadow(&key, &row, count)?);
                 bytes += row.len();
+                writes.push(self.raise_shadow(key, row, count));
                 if bytes >= ENTRY_BYTES {
                     break;
                 }
             }
         }
         Ok(writes)
+    }
+
+    /// Rewrites an undecodable row unchanged, because the last write is the cursor of the rebuild.
+    fn raise_shadow(&self, key: Vec<u8>, row: Vec<u8>, count: u64) -> Write {
+        versions::raise_shadow(&key, &row, count).unwrap_or_else(|error| {
+            tracing::warn!(
+                shard = %self.request.shard,
+                key = %key.escape_ascii(),
+                %error,
+                "cannot decode a shadow; the repair leaves it unchanged"
+            );
+            Write::put(Table::Shadow, key, row)
+        })
     }
 
     async fn append(&self, log_id: Id, payload: EntryPayload<Types>) -> Result<()> {

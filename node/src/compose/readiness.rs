@@ -1,12 +1,13 @@
 //! Cluster readiness checks and gauges, for load balancers and alerts.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use metrics::{Unit, describe_gauge, gauge};
 use umbel_cluster::ClockOffsets;
 use umbel_core::{
-    cluster::NodeState,
+    cluster::{ClusterMap, NodeState},
     ids::{NodeId, ShardId},
+    placement::LinkStatus,
 };
 use umbel_services::{
     cluster::{ControlPlane, format_clock_offset},
@@ -73,23 +74,59 @@ impl Readiness {
                 detail: format!("{} of {shards} shards are owned here", owners.here),
             }];
         }
-        let served = owners.here + owners.reachable;
         vec![
-            Check {
-                name: "shards",
-                // If this node cannot reach most shards, clients are better served by any other
-                // node.
-                ok: served * 2 > shards,
-                detail: format!(
-                    "{} of {shards} shards are owned here, {} by reachable nodes, {} have no reachable owner",
-                    owners.here, owners.reachable, owners.elsewhere
-                ),
-            },
+            self.check_shards(
+                owners,
+                &self.control_plane.map(),
+                &self.control_plane.links(),
+            ),
             self.check_quorum(),
             self.check_draining(),
             self.check_clocks(),
             self.check_links(),
         ]
+    }
+
+    /// Fails if other nodes may serve clients better. A shard without quorum is unavailable on all nodes,
+    /// so it does not count.
+    fn check_shards(&self, owners: OwnerCounts, map: &ClusterMap, links: &LinkStatus) -> Check {
+        let shards = self.shards;
+        let without_quorum = self.count_without_quorum(map, links);
+        Check {
+            name: "shards",
+            ok: owners.here + owners.reachable > owners.elsewhere.saturating_sub(without_quorum),
+            detail: format!(
+                "{} of {shards} shards are owned here, {} by reachable nodes, {} have no reachable owner",
+                owners.here, owners.reachable, owners.elsewhere
+            ),
+        }
+    }
+
+    /// Counts the unserved shards that are in repair, or whose quorum is down. A node in a minority
+    /// partition overestimates this, but fails [`Self::check_quorum`].
+    fn count_without_quorum(&self, map: &ClusterMap, links: &LinkStatus) -> usize {
+        let peers = self.nodes.peers().into_iter();
+        let running: BTreeSet<NodeId> = peers
+            .filter(|peer| peer.reach != Reachability::Gone)
+            .map(|peer| peer.node)
+            .chain(links.cuts.iter().flat_map(|link| link.ends()))
+            .chain([self.nodes.me()])
+            .collect();
+
+        let without_quorum = map.shards.iter().filter(|(shard, row)| {
+            let voters_up = row
+                .replicas
+                .iter()
+                .filter(|node| running.contains(node))
+                .count();
+            **shard != ShardId::META
+                && (voters_up * 2 <= row.replicas.len() || map.repairs.pending(**shard).is_some())
+                && !self
+                    .nodes
+                    .owner(**shard)
+                    .is_some_and(|owner| self.reaches(owner.node))
+        });
+        without_quorum.count()
     }
 
     /// Checks that the meta group has a reachable leader. A minority partition has none.
@@ -223,7 +260,7 @@ impl Readiness {
 
 #[cfg(test)]
 mod tests {
-    use umbel_core::{ids::Term, time::Timestamp};
+    use umbel_core::{ids::Term, placement::Link, time::Timestamp};
     use umbel_storage::{
         memory::MemoryNodes,
         nodes::{Boot, Owner, Peer},
@@ -296,5 +333,28 @@ mod tests {
             nodes.set_owner(ShardId(shard), Some(owned_by(1)));
         }
         assert!(failing(&readiness).is_empty());
+    }
+
+    #[test]
+    fn shards_that_no_node_can_serve_do_not_make_a_survivor_unready() {
+        let nodes = Arc::new(MemoryNodes::new(NodeId(1), Boot(1)));
+        let readiness = readiness(&nodes);
+        let mut map = ClusterMap::default();
+        for shard in (0..SHARDS).map(ShardId) {
+            map.shards.entry(shard).or_default().replicas = [1, 2, 3].map(NodeId).into();
+        }
+        let is_ready = |links: &LinkStatus| {
+            readiness
+                .check_shards(readiness.count_owners(), &map, links)
+                .ok
+        };
+        let mut links = LinkStatus::default();
+        peer(&nodes, Reachability::Gone);
+        assert!(!is_ready(&links), "it serves no shard");
+
+        nodes.set_owner(ShardId(0), Some(owned_by(1)));
+        assert!(is_ready(&links));
+        links.cuts.insert(Link::new(NodeId(1), NodeId(2)));
+        assert!(!is_ready(&links), "node 2 runs behind a cut link");
     }
 }

@@ -37,11 +37,11 @@ async fn write(cluster: &TestCluster, shard: ShardId, version: u64) {
         ..StoredShadow::default()
     })
     .expect("a row");
-    write_rows(cluster, shard, &row).await;
+    let writes = (0..SHADOWS).map(|number| Write::put(Table::Shadow, key(number), row.clone()));
+    commit(cluster, shard, writes.collect()).await;
 }
 
-async fn write_rows(cluster: &TestCluster, shard: ShardId, row: &[u8]) {
-    let writes = (0..SHADOWS).map(|number| Write::put(Table::Shadow, key(number), row.to_vec()));
+async fn commit(cluster: &TestCluster, shard: ShardId, writes: Vec<Write>) {
     let owner = cluster
         .nodes
         .values()
@@ -49,7 +49,7 @@ async fn write_rows(cluster: &TestCluster, shard: ShardId, row: &[u8]) {
     let (owner, term) = owner.expect("an owner");
     owner
         .shards
-        .propose(shard, term, writes.collect())
+        .propose(shard, term, writes)
         .await
         .expect("committed");
 }
@@ -140,20 +140,31 @@ async fn a_shard_without_a_surviving_replica_starts_empty() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_corrupt_source_does_not_block_the_other_shards_of_its_node() {
+async fn undecodable_rows_do_not_stall_a_repair() {
     let mut cluster = start(3).await;
     cluster.roles.shards = false;
     cluster.join(4).await;
     cluster.join(5).await;
-    write_rows(&cluster, ShardId(0), &[255]).await;
+    let shard = ShardId(0);
+    write(&cluster, shard, 7).await;
+    let undecodable = vec![
+        Write::put(Table::Shadow, key(0), vec![255]),
+        Write::put(Table::Shadow, DEFAULT_SHADOW_TOMBSTONE_KEY, vec![255]),
+        Write::put(Table::Device, "lamp", vec![255]),
+    ];
+    commit(&cluster, shard, undecodable).await;
     sleep(Duration::from_secs(15)).await;
 
     begin_repair(&mut cluster, &[NodeId(1), NodeId(2)].into()).await;
-    until("the intact shards have an owner", || {
-        (1..SHARDS).all(|shard| cluster.voters(ShardId(shard)) == Some([NodeId(3)].into()))
+    until("all shards have an owner", || {
+        (0..SHARDS).all(|shard| cluster.at(NodeId(3)).shards.term(ShardId(shard)).is_some())
     })
     .await;
-    assert_eq!(cluster.voters(ShardId(0)), None);
+    assert_eq!(versions(&cluster, shard, &key(SHADOWS - 1)), [1_000_007]);
+    assert_eq!(
+        versions(&cluster, shard, DEFAULT_SHADOW_TOMBSTONE_KEY),
+        [1_000_007]
+    );
 }
 
 #[tokio::test(start_paused = true)]
