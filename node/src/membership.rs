@@ -83,7 +83,7 @@ fn node_of(config: &Config, stored: Option<Identity>) -> Result<NodeId> {
     ensure!(
         stored.shards == shards,
         "nothing was changed: the data in {folder} has {0} shards, which cannot be changed, and \
-         the configuration says {shards}: set `cluster.shards = {0}`",
+         the configuration has {shards}: set `cluster.shards = {0}`",
         stored.shards
     );
     ensure!(

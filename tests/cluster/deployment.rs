@@ -408,3 +408,20 @@ fn the_chart_rejects_a_bare_pod_number_and_omits_null_backup_keys() {
     .out;
     assert!(manifests.contains("folder = ") && !manifests.contains("keep = "));
 }
+
+#[test]
+#[ignore = "system: needs Helm"]
+fn the_chart_writes_backup_values_with_the_types_of_their_keys() {
+    let values = "backup.s3_access_key=12345678,backup.keep=3,backup.include={}";
+    let mut template = helm("template", values);
+    template.args(["--set-json", "backup.s3_bucket=20240101"]);
+    let manifests = run_checked(&mut template).unwrap();
+    for line in [
+        r#"s3_access_key = "12345678""#,
+        r#"s3_bucket = "20240101""#,
+        "keep = 3",
+        "include = []",
+    ] {
+        assert!(manifests.contains(line), "{line}: {manifests}");
+    }
+}

@@ -57,7 +57,8 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
     await expect(unknownCells('Nodes')).toHaveCount(3);
     await expect(unknownCells('Resource usage')).toHaveCount(3);
     await expect(main).toContainText('Do not stop');
-    await expect(main).toContainText('Some shards have no quorum');
+    await expect(main).toContainText('umbel cluster recover');
+    await expect(main).not.toContainText('cluster repair');
     await expect(main).toContainText('To schedule backups');
 
     await open('/');

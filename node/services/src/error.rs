@@ -257,20 +257,22 @@ impl ServiceError {
 impl From<Refused> for ServiceError {
     fn from(refused: Refused) -> Self {
         let (kind, detail) = match refused {
-            Refused::Overloaded | Refused::SessionLimit => {
-                (Kind::Overloaded, "the shard of this device is overloaded")
-            },
+            Refused::Overloaded | Refused::SessionLimit => (
+                Kind::Overloaded,
+                "a shard that this request needs is overloaded",
+            ),
             Refused::TooManyInFlight => (
                 Kind::TooManyRequests,
                 "too many requests in flight for this device",
             ),
             // No request over HTTP names a connection.
-            Refused::NotOwner | Refused::Superseded => {
-                (Kind::NotOwner, "the shard owner of the device is changing")
-            },
+            Refused::NotOwner | Refused::Superseded => (
+                Kind::NotOwner,
+                "a shard that this request needs is changing its owner",
+            ),
             Refused::Unavailable => (
                 Kind::NoQuorum,
-                "the device's shard has no reachable owner: ownership is moving, or quorum is lost. Retry, or run `umbel ctl status`",
+                "a shard that this request needs has no reachable owner: ownership is moving, or quorum is lost. Retry, or run `umbel ctl status`",
             ),
             Refused::StorageFull => (
                 Kind::StorageFull,

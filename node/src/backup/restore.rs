@@ -22,7 +22,7 @@ use umbel_core::{
 };
 use umbel_services::{
     artifacts::Files,
-    backup::{format::Manifest, read_passphrase},
+    backup::{PassphraseFile, format::Manifest},
 };
 use umbel_storage::{Ledger, Write, snapshot};
 
@@ -58,10 +58,14 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
     let config = config.as_ref();
     let folder = &config.node.data_dir;
     check_folder(folder)?;
-    let passphrase = args.passphrase_file.as_deref().map(read_passphrase);
+    let passphrase = args.passphrase_file.as_deref().map(PassphraseFile::read);
     let passphrase = passphrase.transpose()?;
     let shown = || args.input.display().to_string();
-    let mut archive = Archive::open(&args.input, passphrase.as_deref()).with_context(shown)?;
+    let mut archive = Archive::open(
+        &args.input,
+        passphrase.as_ref().map(PassphraseFile::passphrase),
+    )
+    .with_context(shown)?;
     check_manifest(&archive.manifest, config)?;
 
     // A partial restore must never be started, even if this process crashes.
@@ -71,7 +75,7 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
             datadir::mark_drill(folder)?;
         }
         let store = OfflineStore::bootstrap(config).await?;
-        let restored = fill(&store, &mut archive, config, args, passphrase.as_deref()).await;
+        let restored = fill(&store, &mut archive, config, args, passphrase.as_ref()).await;
         store.close().await;
         restored
     };
@@ -106,7 +110,7 @@ fn check_manifest(manifest: &Manifest, config: &Config) -> Result<()> {
     let shards = manifest.shards;
     ensure!(
         shards == config.cluster.shards,
-        "the backup has {shards} shards and the configuration says {}: set `cluster.shards = {shards}`",
+        "the backup has {shards} shards, but the configuration has {}: set `cluster.shards = {shards}`",
         config.cluster.shards,
     );
     let rows = manifest.row_release.as_ref().unwrap_or(&manifest.release);
@@ -192,7 +196,7 @@ async fn fill(
     archive: &mut Archive,
     config: &Config,
     args: &RestoreArgs,
-    passphrase: Option<&str>,
+    passphrase: Option<&PassphraseFile>,
 ) -> Result<RestoreSummary> {
     let ledger = store.ledger();
     let mut restored = RestoreSummary::default();
@@ -218,7 +222,7 @@ async fn fill(
     // An encrypted backup lacks the key only if the cluster had none.
     restored.has_keys = archive.is_encrypted;
     if let (Some(wrapped), Some(passphrase)) = (&archive.key, passphrase) {
-        restore_encryption_key(ledger.as_ref(), &wrapped.decrypt(passphrase)?).await?;
+        restore_encryption_key(ledger.as_ref(), &passphrase.unlock(wrapped)?).await?;
         restored.has_keys = true;
     }
     restored.files = files::restore(archive, config, &referenced).await?;

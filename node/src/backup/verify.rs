@@ -4,21 +4,21 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use umbel_core::time::Timestamp;
-use umbel_services::backup::read_passphrase;
+use umbel_services::backup::PassphraseFile;
 use umbel_storage::snapshot;
 
 use super::archive::Archive;
 
 /// Verifies a backup and returns a summary for the user.
 pub(super) fn verify(file: &Path, passphrase_file: Option<&Path>) -> Result<String> {
-    let passphrase = passphrase_file.map(read_passphrase).transpose()?;
-    let summary = summarize(file, passphrase.as_deref());
+    let passphrase = passphrase_file.map(PassphraseFile::read).transpose()?;
+    let summary = summarize(file, passphrase.as_ref());
     let summary = summary.with_context(|| file.display().to_string())?;
     Ok(format!("{}: {summary}", file.display()))
 }
 
-fn summarize(file: &Path, passphrase: Option<&str>) -> Result<String> {
-    let mut archive = Archive::open(file, passphrase)?;
+fn summarize(file: &Path, passphrase: Option<&PassphraseFile>) -> Result<String> {
+    let mut archive = Archive::open(file, passphrase.map(PassphraseFile::passphrase))?;
     let mut total = 0_u64;
     while let Some(rows) = archive.next_shard(|shard, input| {
         let mut rows = 0;
@@ -33,7 +33,7 @@ fn summarize(file: &Path, passphrase: Option<&str>) -> Result<String> {
     archive.check_files()?;
     let key = match (&archive.key, passphrase) {
         (Some(key), Some(passphrase)) => {
-            key.decrypt(passphrase)?;
+            passphrase.unlock(key)?;
             "The passphrase unlocks its CA keys and secrets"
         },
         (Some(_), None) => {

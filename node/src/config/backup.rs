@@ -156,7 +156,7 @@ fn destination(raw: &Raw) -> Result<Option<Destination>, ConfigError> {
 }
 
 /// The S3 keys have the same rules as in `[media]`.
-fn bucket(backup: Backup) -> Result<Option<Bucket>, ConfigError> {
+fn bucket(mut backup: Backup) -> Result<Option<Bucket>, ConfigError> {
     // Listings escape other characters, and retention would not recognize its backups.
     if backup.s3_prefix.starts_with('/')
         || backup
@@ -166,6 +166,10 @@ fn bucket(backup: Backup) -> Result<Option<Bucket>, ConfigError> {
         let why = "must be a relative path of letters, digits and `/-_.=`";
         return Err(invalid_value("backup.s3_prefix", why));
     }
+    if !backup.s3_prefix.is_empty() && !backup.s3_prefix.ends_with('/') {
+        backup.s3_prefix.push('/');
+    }
+
     let secret_key = "backup.s3_secret_key_file";
     if let Some(path) = &backup.s3_secret_key_file
         && events::read(secret_key, path)?.trim().contains('\n')
@@ -230,6 +234,24 @@ mod tests {
             let raw: Raw = toml::from_str(&format!("[backup]\n{text}")).unwrap();
             let error = resolve(&raw).unwrap_err().to_string();
             assert!(error.starts_with(&format!("backup.{key}: ")), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_prefix_is_a_folder_with_or_without_its_slash() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "secret").unwrap();
+        for (prefix, folder) in [("a/b", "a/b/"), ("a/b/", "a/b/"), ("", "")] {
+            let backup = Backup {
+                s3_endpoint: Some("http://127.0.0.1:9000".to_owned()),
+                s3_bucket: Some("backups".to_owned()),
+                s3_prefix: prefix.to_owned(),
+                s3_access_key: Some("id".to_owned()),
+                s3_secret_key_file: Some(file.path().into()),
+                ..Backup::default()
+            };
+            let shown = bucket(backup).unwrap().unwrap().to_string();
+            assert_eq!(shown, format!("s3://backups/{folder}"));
         }
     }
 }

@@ -245,7 +245,7 @@ impl NodeSlot {
         );
         let ports = (!any_port).then_some(self.n * PORT_STEP);
         let text = super::configuration(&self.data(), &files.authority, ports, &cluster);
-        let text = text + &files.profiles.configuration(ports);
+        let text = text + &files.profiles.configuration(ports) + &files.backup_section;
         let path = self.config();
         fs::write(&path, text).with_context(|| path.display().to_string())
     }

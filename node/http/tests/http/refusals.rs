@@ -12,7 +12,7 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         503,
         "overloaded",
         true,
-        Some("the shard of this device is overloaded"),
+        Some("a shard that this request needs is overloaded"),
     ),
     (
         Refused::TooManyInFlight,
@@ -26,7 +26,7 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         503,
         "not-owner",
         true,
-        Some("the shard owner of the device is changing"),
+        Some("a shard that this request needs is changing its owner"),
     ),
     (
         Refused::Unavailable,
@@ -34,7 +34,7 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
         "no-quorum",
         true,
         Some(
-            "the device's shard has no reachable owner: ownership is moving, or quorum is lost. Retry, or run `umbel ctl status`",
+            "a shard that this request needs has no reachable owner: ownership is moving, or quorum is lost. Retry, or run `umbel ctl status`",
         ),
     ),
     (

@@ -12,7 +12,7 @@ mod write;
 
 pub use self::{
     destination::Destination,
-    passphrase::{WrappedKey, check_passphrase, read_passphrase},
+    passphrase::{PassphraseFile, WrappedKey, check_passphrase, read_passphrase},
     schedule::BackupSettings,
     status::{BackupStatus, ScheduleState, describe},
     write::{Tolerance, stream},

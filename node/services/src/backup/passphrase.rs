@@ -52,12 +52,34 @@ impl WrappedKey {
     }
 }
 
-/// Reads a passphrase from the first line of a file.
+/// The text of a passphrase file. It is read once, because the file can be a pipe.
+pub struct PassphraseFile(String);
+
+impl PassphraseFile {
+    pub fn read(path: &Path) -> Result<Self> {
+        let shown = || path.display().to_string();
+        let bytes = fs::read(path).with_context(shown)?;
+        Ok(Self(text::decode(&bytes).with_context(shown)?.into_owned()))
+    }
+
+    /// Returns the first line that is not blank. A line ends with LF, CRLF or CR.
+    pub fn passphrase(&self) -> &str {
+        let mut lines = self.0.split(['\r', '\n']);
+        lines
+            .find(|line| !line.trim().is_empty())
+            .unwrap_or_default()
+    }
+
+    /// Decrypts a backup's key. Releases before 0.4 used the first line, including a lone CR.
+    pub fn unlock(&self, key: &WrappedKey) -> Result<Secret> {
+        key.decrypt(self.passphrase())
+            .or_else(|_| key.decrypt(self.0.lines().next().unwrap_or_default()))
+    }
+}
+
+/// Reads the passphrase for a new backup.
 pub fn read_passphrase(path: &Path) -> Result<String> {
-    let shown = || path.display().to_string();
-    let bytes = fs::read(path).with_context(shown)?;
-    let text = text::decode(&bytes).with_context(shown)?;
-    Ok(text.lines().next().unwrap_or_default().to_owned())
+    Ok(PassphraseFile::read(path)?.passphrase().to_owned())
 }
 
 /// Rejects a passphrase that is too short for a new backup.
@@ -93,5 +115,26 @@ mod tests {
         assert_eq!(wrapped.decrypt("correct horse battery").unwrap(), key);
         assert!(wrapped.decrypt("correct horse batterz").is_err());
         assert!(WrappedKey::new(&key, "short").is_err());
+    }
+
+    #[test]
+    fn blank_lines_and_line_ends_are_not_part_of_a_passphrase() {
+        for text in [
+            " a b ",
+            " a b \r",
+            " a b \rnote\r",
+            "\n a b \n",
+            " \r\n a b \r\n",
+        ] {
+            assert_eq!(PassphraseFile(text.to_owned()).passphrase(), " a b ");
+        }
+    }
+
+    #[test]
+    fn a_file_with_a_lone_cr_unlocks_the_backup_of_an_earlier_release() {
+        let key = Secret::new(vec![7; 32]);
+        let file = PassphraseFile("correct horse battery\r".to_owned());
+        let wrapped = WrappedKey::new(&key, &file.0).unwrap();
+        assert_eq!(file.unlock(&wrapped).unwrap(), key);
     }
 }

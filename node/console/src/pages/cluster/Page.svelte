@@ -83,8 +83,15 @@
       />
       {#each whole.warnings as warning (warning)}<p class="warn toned">{capitalize(warning)}.</p>{/each}
       {#if whole.id && shards.some((shard) => shard.state === 'no-quorum')}
-        <p>Some shards have no quorum. Start the nodes that are down. If they are lost, preview a repair:</p>
-        <Command text="umbel ctl cluster repair --lost NODES --dry-run" />
+        {#if whole.meta_leader}
+          <p>Some shards have no quorum. Start the nodes that are down. If they are lost, preview a repair:</p>
+          <Command text="umbel ctl cluster repair --lost NODES --dry-run" />
+        {:else}
+          <p>
+            This node reaches no quorum of the cluster. Start or reconnect the other nodes. If most are lost, restore a
+            backup or run <code>umbel cluster recover</code>.
+          </p>
+        {/if}
       {/if}
       <Nodes {nodes} onchange={cluster.reload} />
       <Shards {shards} />

@@ -14,6 +14,23 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 
+{{/* A value of [backup] in TOML. Helm parses digits as a number, and `--set key={}` as a list with one empty text. */}}
+{{- define "umbel.backupValue" -}}
+{{- if eq .key "include" -}}
+  {{- .value | default list | toStrings | compact | toJson -}}
+{{- else if has .key (list "keep" "encrypt" "s3_virtual_host") -}}
+  {{- .value | toJson | trimAll "\"" -}}
+{{- else if kindIs "float64" .value -}}
+  {{- /* A values file and --reuse-values yield floats, which are exact up to 15 digits. */ -}}
+  {{- if not (regexMatch "^[0-9]{1,15}$" (toJson .value)) -}}
+    {{- fail (printf "backup.%s is a number that may have lost digits: put it in quotes, or use --set-string" .key) -}}
+  {{- end -}}
+  {{- .value | toJson | quote -}}
+{{- else -}}
+  {{- .value | toString | toJson -}}
+{{- end -}}
+{{- end -}}
+
 {{/* umbel.toml without `expected_nodes`. Only empty nodes read that key, so scaling must not restart the others. */}}
 {{- define "umbel.config" -}}
 {{- $any := ternary "[::]" "0.0.0.0" (.Values.ipv6 | default false) -}}
@@ -50,7 +67,7 @@ identity = "password"
 [backup]
 {{- range $key, $value := . }}
 {{- if not (kindIs "invalid" $value) }}
-{{ $key }} = {{ toJson $value }}
+{{ $key }} = {{ include "umbel.backupValue" (dict "key" $key "value" $value) }}
 {{- end }}
 {{- end }}
 {{- end }}
