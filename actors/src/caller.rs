@@ -9,6 +9,7 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use umbel_core::changes::Author;
 
 tokio::task_local! {
     static DEPARTURE: CancellationToken;
@@ -19,13 +20,15 @@ tokio::task_local! {
 /// The `tracing` target of the spans and events that follow a request.
 pub const LOG_TARGET: &str = "umbel::request";
 
-/// The properties of an HTTP request that its shard owners need. Sent between nodes since 0.4.
+/// The properties of a request that its shard owners need. Sent between nodes since 0.4.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestContext {
     /// The request ID. Set only if the gateway logs [`LOG_TARGET`].
     pub id: Option<Arc<str>>,
     /// The caller has the raised quotas of administrators and trusted apps.
     pub is_trusted: bool,
+    /// The author of the changes that the request makes.
+    pub author: Option<Author>,
 }
 
 impl RequestContext {
@@ -44,6 +47,20 @@ pub fn is_trusted() -> bool {
     CONTEXT
         .try_with(|context| context.is_trusted)
         .unwrap_or(false)
+}
+
+/// Runs work whose changes the change log attributes to `author`.
+pub fn with_author<F: Future>(author: Author, work: F) -> impl Future<Output = F::Output> {
+    let context = RequestContext {
+        author: Some(author),
+        ..RequestContext::current()
+    };
+    context.scope(work)
+}
+
+/// See [`RequestContext::author`].
+pub fn author() -> Option<Author> {
+    CONTEXT.try_with(|context| context.author.clone()).ok()?
 }
 
 /// Runs work for a client. The client's connection cancels `departure` when its socket closes.

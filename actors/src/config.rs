@@ -6,7 +6,7 @@ use umbel_core::{
     device::Rules, events, ids::ClientId, quota::TrustedNames, timeouts::TimeoutScale,
 };
 
-use crate::{LoadShedder, bookkeeping::restart_policy::RestartPolicy};
+use crate::{LoadShedder, bookkeeping::restart_policy::RestartPolicy, changes::ChangeLogConfig};
 
 /// A hook that runs before a device's actor decides. Tests make it panic; production has none.
 pub type FailPoint = Arc<dyn Fn(&ClientId) + Send + Sync>;
@@ -60,6 +60,7 @@ pub struct Config {
     pub events: events::Limits,
     /// Maximum configuration updates that this node pushes per second.
     pub configurations_per_second: u32,
+    pub changes: ChangeLogConfig,
     /// Events kept for readers of the feed.
     pub feed_capacity: usize,
     /// Resolution of timers and idle checks.
@@ -90,6 +91,7 @@ impl Default for Config {
             audit_kept: Duration::from_hours(400 * 24),
             events: events::Limits::default(),
             configurations_per_second: 200,
+            changes: ChangeLogConfig::default(),
             feed_capacity: 16_384,
             tick: Duration::from_millis(250),
             fail_point: None,

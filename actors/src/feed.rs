@@ -19,6 +19,7 @@ use umbel_core::{
 
 use crate::{
     AccessChanges,
+    changes::LogMark,
     ports::{EventObserver, Observer},
 };
 
@@ -31,6 +32,9 @@ pub struct FleetEvent {
     pub device: ClientId,
     #[serde(flatten)]
     pub kind: FleetEventKind,
+    /// Set if the change log has the change.
+    #[serde(skip)]
+    pub mark: Option<LogMark>,
 }
 
 /// The kind and details of an event.
@@ -150,6 +154,29 @@ impl Feed {
     }
 
     pub(crate) fn publish(&self, at: Timestamp, device: ClientId, kind: FleetEventKind) {
+        self.push(at, device, kind, None);
+    }
+
+    /// Publishes the events of one commit. Only the last one advances a reader's cursor.
+    pub(crate) fn publish_all(
+        &self,
+        at: Timestamp,
+        device: &ClientId,
+        mut events: Vec<FleetEventKind>,
+        mark: Option<LogMark>,
+    ) {
+        let Some(last) = events.pop() else { return };
+        let unfinished = mark.map(|mark| LogMark {
+            complete: mark.before.complete,
+            ..mark
+        });
+        for kind in events {
+            self.push(at, device.clone(), kind, unfinished);
+        }
+        self.push(at, device.clone(), last, mark);
+    }
+
+    fn push(&self, at: Timestamp, device: ClientId, kind: FleetEventKind, mark: Option<LogMark>) {
         if let Some(observer) = self.observer.get() {
             observer.event(&device, &kind, at);
         }
@@ -165,6 +192,7 @@ impl Feed {
                 at,
                 device,
                 kind,
+                mark,
             }));
             ring.next
         };

@@ -30,6 +30,7 @@ mod audit;
 mod bookkeeping;
 pub mod caller;
 mod certificates;
+pub mod changes;
 mod config;
 mod configurations;
 mod controllers;

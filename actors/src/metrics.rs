@@ -154,6 +154,7 @@ pub fn describe() {
     describe_load_shedding();
     describe_streams();
     describe_sites();
+    crate::changes::metrics::describe();
     crate::tasks::status::describe();
     describe_gauge!(AWAKE, "Device actors that are awake");
     describe_counter!(WAKES, "Device actor wake-ups");

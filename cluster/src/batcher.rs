@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::time::Instant;
-use umbel_storage::{ProposeError, log::GroupLog};
+use umbel_storage::{ProposeError, change_log, log::GroupLog};
 
 use crate::{codec::Batch, metrics::ShardMetrics, queue::Proposal, shard::Shard};
 
 /// Serves a shard's queue until it is closed and empty.
 pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<ShardMetrics>) {
-    while let Some(batch) = shard.queue.take().await {
+    while let Some(mut batch) = shard.queue.take().await {
         let begun = Instant::now();
-        let outcome = commit(&shard, log.as_ref(), &batch).await;
+        let outcome = commit(&shard, log.as_ref(), &mut batch).await;
         log.observe_commit(begun.elapsed());
         meters.batch(batch.len(), begun.elapsed(), outcome);
         for proposal in batch {
@@ -29,8 +29,12 @@ pub(crate) async fn run(shard: Arc<Shard>, log: Arc<dyn GroupLog>, meters: Arc<S
     }
 }
 
-async fn commit(shard: &Shard, log: &dyn GroupLog, batch: &[Proposal]) -> Result<(), ProposeError> {
-    let Some(first) = batch.first() else {
+async fn commit(
+    shard: &Shard,
+    log: &dyn GroupLog,
+    batch: &mut [Proposal],
+) -> Result<(), ProposeError> {
+    let Some(term) = batch.first().map(|first| first.term) else {
         return Ok(());
     };
     let group = shard.group().ok_or(ProposeError::Quarantined)?;
@@ -42,12 +46,15 @@ async fn commit(shard: &Shard, log: &dyn GroupLog, batch: &[Proposal]) -> Result
     if log.admit().is_err() {
         return Err(ProposeError::StorageFull);
     }
-    if group.term() != Some(first.term) {
+    if group.term() != Some(term) {
         return Err(ProposeError::NotOwner);
     }
+
+    let records = change_log::coalesce(batch.iter_mut().map(|proposal| &mut proposal.writes));
     let commands = batch.iter().map(|proposal| proposal.writes.as_slice());
+    let commands = commands.chain((!records.is_empty()).then_some(records.as_slice()));
     // Each command passed the size limit, so an encoding failure is a bug and must not be retried.
-    let bytes = Batch::encode(first.term.0, commands).map_err(|error| {
+    let bytes = Batch::encode(term.0, commands).map_err(|error| {
         tracing::error!(shard = %shard.id, %error, "cannot encode a write batch");
         ProposeError::TooLarge
     })?;

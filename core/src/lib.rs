@@ -13,6 +13,7 @@ mod base;
 pub mod cameras;
 pub mod catalog;
 pub mod certificates;
+pub mod changes;
 pub mod cluster;
 pub mod configurations;
 pub mod controllers;

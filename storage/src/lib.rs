@@ -3,6 +3,7 @@
 //! The *log* (raft-engine) is the source of truth. The *state* (sled) can be rebuilt from it. This
 //! crate knows nothing about Raft, actors or topics.
 
+pub mod change_log;
 pub mod codec;
 pub mod crash;
 mod digest;

@@ -98,6 +98,7 @@ mod tests {
             received_at: AT,
             epoch: SessionEpoch::default(),
             cause: None,
+            is_logged: false,
             expires_at: None,
             properties: Some(Box::new(Properties {
                 payload_is_utf8: Some(true),

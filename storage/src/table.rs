@@ -57,10 +57,12 @@ pub enum Table {
     Conflict = 23,
     /// Checkpoints of the latest telemetry values: key = device ID (see `actors`). Since 0.3.
     Latest = 26,
+    /// The change log: key = kind of row, then an offset or a name (see [`crate::change_log`]). Since 0.4.
+    Change = 27,
 }
 
 impl Table {
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -85,6 +87,7 @@ impl Table {
         Self::Controller,
         Self::Kv,
         Self::Latest,
+        Self::Change,
     ];
 
     /// The table of a number on disk.

@@ -15,6 +15,7 @@ use tokio::{
 use tracing::debug;
 use umbel_core::{
     catalog::Resources,
+    changes::{Author, AuthorKind},
     configurations::{
         ConfigAction, ConfigPlan, ConfigShadow, EffectiveConfig, EffectiveConfigError,
         IssuedHashes, REPUBLISH_DELTA, has_no_overrides, plan_shadow_update,
@@ -28,6 +29,7 @@ use umbel_core::{
 
 use super::state::SyncState;
 use crate::{
+    caller,
     fleet::LocalFleet,
     metrics::CONFIGURATIONS,
     model::{ConfigurationProgress, Refused},
@@ -216,11 +218,13 @@ impl Distributor {
                 self.throttle().await;
                 let fleet = self.fleet.clone();
                 self.under_way.spawn(async move {
-                    let told = fleet.call_shadow(&device, request, None).await;
-                    if let (Ok(Reply::Accepted(_)), Some(obsolete)) = (&told, obsolete) {
+                    let author = Author::new(AuthorKind::System, "configuration");
+                    let update = fleet.call_shadow(&device, request, None);
+                    let reply = caller::with_author(author, update).await;
+                    if let (Ok(Reply::Accepted(_)), Some(obsolete)) = (&reply, obsolete) {
                         fleet.common.outbox.drop_obsolete(vec![obsolete]).await;
                     }
-                    (ClientId::from(device), told)
+                    (ClientId::from(device), reply)
                 });
             },
             Ok(DeviceAction::ReportError(standing, message)) => {

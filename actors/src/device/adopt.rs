@@ -1,4 +1,4 @@
-//! Applies a committed decision to the shard table, the counters and the feed.
+//! Applies a committed decision to the shard table and the counters.
 
 use std::sync::Arc;
 
@@ -21,14 +21,15 @@ use crate::{
 };
 
 /// Applies a record change. A change that is too minor to store is kept in memory and derived again
-/// after a crash.
+/// after a crash. Returns the events for the feed.
 pub(crate) fn record(
     shard: &Shard,
     slot: &Slot,
     before: Option<&DeviceRecord>,
     (change, is_stored): (&RecordChange, bool),
     now: Timestamp,
-) {
+) -> Vec<FleetEventKind> {
+    let mut events = Vec::new();
     let common = &shard.common;
     let observe = |after: Option<&DeviceRecord>| {
         common
@@ -46,20 +47,20 @@ pub(crate) fn record(
             shard.set_volatile(slot.id(), (!is_stored).then(|| Arc::clone(next)));
             let is_flapping = next.is_flapping(now, &common.config.rules.flapping);
             index_record(shard, slot, next, is_flapping);
-            if is_announced(before, next) {
+            if next.has_other_presence(before) {
                 let kind = FleetEventKind::Presence {
                     presence: next.presence.as_str(),
                     reason: next.reason.as_str(),
                     epoch: next.epoch.0,
                     flapping: is_flapping,
                 };
-                common.feed.publish(now, slot.id().clone(), kind);
+                events.push(kind);
             }
             if before.map_or(next.listed, |before| before.revision != next.revision) {
                 let kind = FleetEventKind::Attributes {
                     version: next.revision,
                 };
-                common.feed.publish(now, slot.id().clone(), kind);
+                events.push(kind);
             }
             if is_new_or_edited(before, next) {
                 common.configurations.changed(slot.id());
@@ -86,12 +87,11 @@ pub(crate) fn record(
             shard.untrack(slot);
             shard.executions.notice(slot.id(), Activity::Record);
             if before.is_some() {
-                common
-                    .feed
-                    .publish(now, slot.id().clone(), FleetEventKind::Deleted);
+                events.push(FleetEventKind::Deleted);
             }
         },
     }
+    events
 }
 
 /// Updates the table, the search index and the counters from a committed record.
@@ -131,16 +131,6 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
     }
 }
 
-/// Returns `true` if the change needs a presence event. A takeover is one event, for the new
-/// session.
-fn is_announced(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool {
-    before.is_none_or(|before| {
-        before.presence != next.presence
-            || before.reason != next.reason
-            || before.epoch != next.epoch
-    })
-}
-
 /// Returns `true` if the device is new or was edited, so another configuration may apply.
 fn is_new_or_edited(before: Option<&DeviceRecord>, next: &DeviceRecord) -> bool {
     let is_other =
@@ -172,17 +162,16 @@ fn track_new_session(
     }
 }
 
-/// Applies a shadow change.
+/// Applies a shadow change, and returns its event for the feed.
 pub(crate) fn shadow(
     shard: &Shard,
     slot: &Slot,
     kind: &ShadowKind,
     shadow: &Shadow,
-    now: Timestamp,
-) {
+) -> Option<FleetEventKind> {
     if shadow.version() == 0 {
         // Only a tombstone was removed.
-        return;
+        return None;
     }
     if shard
         .common
@@ -194,12 +183,11 @@ pub(crate) fn shadow(
         shard.common.configurations.changed(slot.id());
     }
     shard.executions.notice(slot.id(), Activity::Shadow);
-    let kind = FleetEventKind::Shadow {
+    Some(FleetEventKind::Shadow {
         name: kind.name().map(str::to_owned),
         version: shadow.version(),
         deleted: !shadow.exists(),
-    };
-    shard.common.feed.publish(now, slot.id().clone(), kind);
+    })
 }
 
 /// Executes a synchronous effect.

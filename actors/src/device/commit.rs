@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
-use umbel_core::backoff::{Backoff, Jitter};
+use umbel_core::{
+    backoff::{Backoff, Jitter},
+    changes::ChangeRecord,
+};
 use umbel_storage::{
-    ledger::ProposeError,
+    ledger::{ProposeError, Receipt},
     simulation::Bug,
     table::{Operation, Write},
 };
 
 use super::decide::CommandContext;
-use crate::{model::Refused, records};
+use crate::{changes::tail::Append, model::Refused, records};
 
 /// Initial retry delay for resolving an unknown outcome.
 const SETTLE_BACKOFF: Backoff = Backoff {
@@ -24,19 +27,40 @@ impl CommandContext<'_> {
     /// device is blocked until it is resolved. The effects run if the change turns out to be
     /// committed.
     pub(super) async fn persist(&self, writes: Vec<Write>, is_asked: bool) -> Result<(), Refused> {
+        self.persist_logged(writes, &[], is_asked).await.map(drop)
+    }
+
+    /// Like [`Self::persist`], with records for the change log in the same commit.
+    pub(super) async fn persist_logged(
+        &self,
+        writes: Vec<Write>,
+        records: &[ChangeRecord],
+        is_asked: bool,
+    ) -> Result<Option<Append>, Refused> {
         let mut single = writes.iter().rev();
         let witness = single
             .find(|write| write.operation != Operation::DeletePrefix)
             .cloned();
-        let receipt = self
-            .shard
-            .common
-            .ledger
-            .propose(self.shard.id, self.term, writes);
+        let (receipt, append) = self.shard.propose_logged(self.term, writes, records)?;
+
+        let outcome = self
+            .await_commit(receipt, witness.filter(|_| is_asked))
+            .await;
+        let may_be_committed = matches!(
+            outcome,
+            Ok(()) | Err(Refused::Unknown | Refused::Unreadable)
+        );
+        if let Some(append) = append.filter(|_| !may_be_committed) {
+            append.reject(self.shard);
+        }
+        outcome.map(|()| append)
+    }
+
+    async fn await_commit(&self, receipt: Receipt, witness: Option<Write>) -> Result<(), Refused> {
         let outcome = receipt.await;
         if outcome == Err(ProposeError::Unknown) {
             self.slot.set_in_doubt(true);
-            if let Some(witness) = witness.filter(|_| is_asked) {
+            if let Some(witness) = witness {
                 self.asker.respond(Err(Refused::Unknown));
                 return self.resolve_outcome(&witness).await;
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tracing::debug;
 use umbel_core::{
+    changes::Author,
     device::{self, Change, DeviceRecord, Effect, Input, Link, RecordChange, Reply},
     ids::{SessionEpoch, Term},
     message::Message,
@@ -27,6 +28,8 @@ use crate::{
         timers::{self, Alarm},
         wills::Publication,
     },
+    caller::RequestContext,
+    changes::tail::Append,
     events::rows,
     model::Refused,
     records,
@@ -40,7 +43,7 @@ pub(crate) async fn decide(
     work: Work,
     call: Option<Call>,
     asker: &Responder,
-    is_trusted: bool,
+    context: &RequestContext,
     hot: &mut DeviceCache,
 ) -> CommandResult {
     if let Some(fail_point) = &shard.common.config.fail_point {
@@ -50,7 +53,8 @@ pub(crate) async fn decide(
         shard,
         slot,
         asker,
-        is_trusted,
+        is_trusted: context.is_trusted,
+        caller: context.author.as_ref(),
         term: shard.term_for(slot.id())?,
         received: None,
     };
@@ -95,6 +99,8 @@ pub(super) struct CommandContext<'a> {
     pub(super) asker: &'a Responder,
     /// The HTTP caller has raised quotas.
     pub(super) is_trusted: bool,
+    /// The user or the component that sent the command. See [`Author::of`].
+    pub(super) caller: Option<&'a Author>,
     pub(super) term: Term,
     /// The item received over a site link, while it is being applied.
     pub(super) received: Option<&'a Received>,
@@ -308,7 +314,11 @@ impl CommandContext<'_> {
         self.shard.ensure_term_for(self.slot.id(), self.term)?;
         if !self.shard.applied.is_published(id) {
             let mut telling = PendingPublishes::default();
-            for message in messages {
+            for mut message in messages {
+                if self.shard.logs_changes(self.term)? {
+                    // The record of the first attempt already has the message.
+                    self.divert_to_log(&mut message);
+                }
                 telling.publish(common, message);
             }
             telling.wait_delivered(self.shard, self.slot.id()).await;
@@ -359,19 +369,19 @@ impl CommandContext<'_> {
         };
         // Will confirmations have their own retry.
         let is_asked = !matches!(input, Input::WillPublished { .. });
-        let Change {
-            record,
-            shadow,
-            effects,
-        } = self.run_machine(input, hot.record(), now);
-        let mut next = Some((record, shadow));
+        let author = Author::of(&input, self.slot.id(), hot.record(), self.caller);
+        let mut change = self.run_machine(input, hot.record(), now);
+        let logged = self.change_records(hot.record(), &mut change, &author)?;
+        let effects = change.effects;
+        let mut next = Some((change.record, change.shadow));
+
         let is_commit = |effect: &Effect| matches!(effect, Effect::Persist(_));
         if !effects.iter().any(is_commit) {
             self.persist_conflict(memo, &effects).await?;
             // A read is valid only if this node is still the owner afterward. An in-memory change
             // must also get its timers.
             self.shard.ensure_term_for(self.slot.id(), self.term)?;
-            self.adopt(next.take(), false, hot, now);
+            self.adopt(next.take(), false, None, hot, now);
         }
         let mut remembered = match (memo, &next) {
             (Some(memo), Some((_, shadow))) => memo.row(&effects, shadow.as_ref(), now)?,
@@ -387,18 +397,18 @@ impl CommandContext<'_> {
                     let oldest = common.oldest_release();
                     let purge = rows::purge_marker(self.shard.rows(), self.slot.id(), &writes)?;
                     let mut writes = records::writes(self.slot.id(), writes, oldest)?;
-                    writes.extend(purge);
                     // Insert at the front, because the last write is used to detect the commit.
+                    writes.splice(..0, purge);
                     writes.splice(..0, self.sync_writes(hot.record(), next.as_ref(), now)?);
                     let is_remembered = remembered.is_some();
                     writes.extend(remembered.take());
                     crash::point("actor.persist.before");
-                    self.persist(writes, is_asked).await?;
+                    let append = self.persist_logged(writes, &logged, is_asked).await?;
                     crash::point("actor.persist.after");
                     if let Some(memo) = memo.filter(|_| is_remembered) {
                         self.shard.applied.insert(memo.id, common.clock.tick());
                     }
-                    self.adopt(next.take(), true, hot, now);
+                    self.adopt(next.take(), true, append, hot, now);
                     crash::point("actor.adopted");
                 },
                 Effect::Reply(Reply::Opened(opened)) => {
@@ -428,11 +438,12 @@ impl CommandContext<'_> {
         &self,
         next: Option<(RecordChange, Option<(ShadowKind, Shadow)>)>,
         is_stored: bool,
+        append: Option<Append>,
         hot: &mut DeviceCache,
         now: Timestamp,
     ) {
         let Some((record, shadow)) = next else { return };
-        adopt::record(
+        let mut events = adopt::record(
             self.shard,
             self.slot,
             hot.record(),
@@ -445,7 +456,7 @@ impl CommandContext<'_> {
             RecordChange::Remove => hot.record = Loaded::Missing,
         }
         if let Some((kind, shadow)) = shadow {
-            adopt::shadow(self.shard, self.slot, &kind, &shadow, now);
+            events.extend(adopt::shadow(self.shard, self.slot, &kind, &shadow));
             if let Some(named) = &mut hot.named {
                 named.update(&kind, &shadow);
             }
@@ -454,6 +465,13 @@ impl CommandContext<'_> {
             } else {
                 hot.shadows.remove(&kind);
             }
+        }
+
+        let feed = &self.shard.common.feed;
+        let publish = |mark| feed.publish_all(now, self.slot.id(), events, mark);
+        match append {
+            Some(append) => append.commit(self.shard, |mark| publish(Some(mark))),
+            None => publish(None),
         }
     }
 }

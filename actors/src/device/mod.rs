@@ -9,6 +9,7 @@
 
 pub(crate) mod adopt;
 mod cache;
+mod change_records;
 mod commit;
 mod conflict;
 mod decide;
@@ -35,7 +36,7 @@ use umbel_core::{
 use self::{cache::DeviceCache, decide::decide};
 use crate::{
     bookkeeping::{gateway_sweep::GatewaySweep, timers::Alarm},
-    caller::LOG_TARGET,
+    caller::{LOG_TARGET, RequestContext},
     metrics::CommandKind,
     model::Refused,
     rpc::Call,
@@ -83,8 +84,7 @@ pub(crate) struct Command {
     pub(crate) asked: Instant,
     /// After this time, the command is rejected instead of started.
     pub(crate) start_deadline: Option<Instant>,
-    /// The caller has raised quotas.
-    pub(crate) is_trusted: bool,
+    pub(crate) context: RequestContext,
     pub(crate) span: Span,
 }
 
@@ -179,7 +179,7 @@ async fn work(
         reply,
         asked,
         start_deadline,
-        is_trusted,
+        context,
         span,
     } = command;
     let (alarm, roll) = match &work {
@@ -199,7 +199,7 @@ async fn work(
     let answer = if is_late_connect || is_expired {
         Err(Refused::Overloaded)
     } else {
-        decide((shard, slot), work, call, &asker, is_trusted, hot)
+        decide((shard, slot), work, call, &asker, &context, hot)
             .instrument(span.clone())
             .await
     };

@@ -1,15 +1,15 @@
 //! Site sync in the device actor: merges remote changes and queues local ones.
 
 mod foreign;
+mod job;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 use umbel_core::{
     configurations,
     device::{DeviceRecord, Input, Kind, Mirror, RecordChange},
-    ids::{ClientId, DeviceId},
+    ids::DeviceId,
     rollouts::execution::Obsolete,
     shadow::{Origin, Request, Shadow, ShadowKind, Verb},
     sites::{Content, SyncItem, SyncSide, content},
@@ -17,9 +17,9 @@ use umbel_core::{
 };
 use umbel_storage::table::{Operation, Table, Write};
 
-use super::{Work, cache::DeviceCache, decide::CommandContext};
+pub(crate) use self::job::{SyncCommand, run_sync_job};
+use super::{cache::DeviceCache, decide::CommandContext};
 use crate::{
-    metrics::CommandKind,
     model::Refused,
     ports::EvictReason,
     records,
@@ -35,27 +35,10 @@ use crate::{
 /// Size at which a review commits its pending writes.
 const COMMIT_BYTES: usize = 512 << 10;
 
-/// A sync job and its response channel.
-pub(crate) struct SyncCommand(Job, oneshot::Sender<SiteResponse>);
-
 /// The writes for a received item, until they join a commit.
 pub(crate) struct Received {
     item: SyncItem,
     writes: Mutex<Vec<Write>>,
-}
-
-/// Runs a sync job on a device's actor.
-pub(crate) async fn run_sync_job(
-    shard: &Arc<Shard>,
-    device: &DeviceId,
-    job: Job,
-) -> Result<SiteResponse, Refused> {
-    let (sender, told) = oneshot::channel();
-    let (client, work) = (ClientId::from(device.clone()), SyncCommand(job, sender));
-    // A device that floods its own shadow must not block its site's changes.
-    let done = shard.send(&client, CommandKind::Timer, Work::Sync(Box::new(work)))?;
-    done.await.unwrap_or(Err(Refused::Restarting))?;
-    told.await.map_err(|_unanswered| Refused::Unknown)
 }
 
 impl CommandContext<'_> {

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 use umbel_core::{
+    changes::{Author, AuthorKind},
     device::{self, Heartbeat, REGISTRATION},
     events::{EventPart, Outcome},
     ids::{DeviceId, SessionEpoch, ShadowName},
@@ -16,7 +17,7 @@ use umbel_core::{
     streams::Failure,
 };
 
-use crate::{model::Refused, router::FleetRouter};
+use crate::{caller, model::Refused, router::FleetRouter};
 
 /// Delay before each retry. Most failures end within one election.
 const RETRY_DELAYS: [Duration; 3] = [
@@ -44,6 +45,8 @@ pub(super) struct Job {
     pub(super) message: Option<Message>,
     pub(super) speaker: MessageSource,
     pub(super) is_will: bool,
+    /// Set for a publish over HTTP.
+    pub(super) caller: Option<Author>,
 }
 
 pub(super) enum JobError {
@@ -78,6 +81,26 @@ impl Job {
         own?.publisher_epoch()
     }
 
+    fn author(&self) -> Author {
+        if let Some(caller) = &self.caller {
+            return caller.clone();
+        }
+        let publisher = self
+            .message
+            .as_ref()
+            .and_then(|message| message.publisher.as_ref());
+        match publisher {
+            Some(client)
+                if self.speaker == MessageSource::Other
+                    && client.as_str() != self.device.as_str() =>
+            {
+                Author::new(AuthorKind::App, client.as_str())
+            },
+            Some(_) => Author::new(AuthorKind::Device, self.device.as_str()),
+            None => Author::new(AuthorKind::System, "profile"),
+        }
+    }
+
     fn counts_as_activity(&self) -> bool {
         self.speaker == MessageSource::Other && !self.is_will && self.meant.presence != Some(false)
     }
@@ -93,7 +116,8 @@ impl FleetRouter {
     pub(super) async fn apply(&self, job: &Job) -> Result<(), Refused> {
         let mut pauses = RETRY_DELAYS.into_iter();
         loop {
-            let refused = match Box::pin(self.attempt(job)).await {
+            let refused = match caller::with_author(job.author(), Box::pin(self.attempt(job))).await
+            {
                 Ok(()) => return Ok(()),
                 Err(JobError::Refused(refused)) => refused,
                 Err(JobError::Full(why)) => {

@@ -130,6 +130,7 @@ impl FleetRouter {
             meant,
             message: Some(message.clone()),
             speaker,
+            caller: crate::caller::author(),
             is_will: matches!(author, Author::Unverified),
         };
         if !job.meant.is_durable() && !job.is_heartbeat() && self.is_assignment_cached(&job) {

@@ -68,6 +68,7 @@ impl FleetRouter {
             },
             message: None,
             speaker: MessageSource::Other,
+            caller: None,
             is_will: true,
         })
     }

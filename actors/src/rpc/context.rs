@@ -48,7 +48,11 @@ impl Inner {
 
         let context = RequestContext::current();
         let has_quota = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Events(_));
-        let is_needed = context.id.is_some() || (context.is_trusted && has_quota);
+        let is_logged = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Edit(_))
+            && request.is_write();
+        let is_needed = context.id.is_some()
+            || (context.is_trusted && has_quota)
+            || (context.author.is_some() && is_logged);
         if !is_needed || !self.supports::<Box<WithContext>>() {
             return self.peers.call(node, request, timeout);
         }
@@ -103,12 +107,13 @@ mod tests {
 
     #[test]
     fn the_envelope_keeps_its_bytes() {
-        // The format, the envelope's tag, the ID `a`, the trust flag, and a read of the client `d`.
-        let bytes = [1, 38, 1, 1, b'a', 1, 6, 1, b'd'];
+        // The format, the envelope's tag, the ID `a`, the trust flag, no author, and a read of the client `d`.
+        let bytes = [1, 38, 1, 1, b'a', 1, 0, 6, 1, b'd'];
         let envelope = Box::new(WithContext {
             context: RequestContext {
                 id: Some("a".into()),
                 is_trusted: true,
+                author: None,
             },
             request: GetClient {
                 client: client("d"),

@@ -17,6 +17,7 @@ use crate::{
     alerts::rpc::{AlertRequest, AlertResponse},
     audit::rpc::{AppendAudit, ListAudit, WithdrawAudit},
     certificates::rpc::{CertificateRequest, CertificateResponse},
+    changes::rpc::{ChangeRequest, ChangeResponse},
     configurations::rpc::GetConfigurationProgress,
     controllers::rpc::{ControllerRequest, ControllerResponse},
     events::rpc::{EventRequest, EventResponse},
@@ -90,6 +91,7 @@ requests! {
         WithContext(Box<WithContext>) since V0_4 as "with_context",
         Resend(Resend) since V0_4 as "resend",
         Connects(OpenSessions) since V0_4 as "connects",
+        Changes(Box<ChangeRequest>) since V0_4 as "changes",
     }
 }
 
@@ -135,5 +137,6 @@ responses! {
         DigestMatches(DigestMatches),
         Sorted(Box<SortedPage>),
         Connects(Vec<FleetResponse>),
+        Changes(Box<ChangeResponse>),
     }
 }

@@ -12,7 +12,7 @@ use std::{
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use ractor::ActorId;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use umbel_core::{
     cluster::Release,
     device::{Input, Rules},
@@ -35,6 +35,7 @@ use crate::{
         takeover_limit::TakeoverLimiter,
         wills::Wills,
     },
+    changes::Consumers,
     config::Config,
     configurations::state::Configurations,
     feed::Feed,
@@ -81,6 +82,9 @@ pub(crate) struct Common {
     /// Changes whenever this node starts or stops serving a shard.
     pub(crate) moves: watch::Sender<u64>,
     pub(crate) feed: Arc<Feed>,
+    pub(crate) change_consumers: OnceLock<Arc<dyn Consumers>>,
+    /// Signaled when the change log of a shard exceeds its size.
+    pub(crate) change_log_full: Notify,
     pub(crate) meters: Meters,
     pub(crate) census: PresenceTotals,
     pub(crate) in_flight: Arc<PermitPool>,
@@ -112,6 +116,8 @@ impl Common {
     ) -> Arc<Self> {
         Arc::new(Self {
             feed: Arc::new(Feed::new(config.feed_capacity, clock.wall())),
+            change_consumers: OnceLock::new(),
+            change_log_full: Notify::new(),
             meters: Meters::new(),
             census: PresenceTotals::default(),
             in_flight: PermitPool::new(config.node_in_flight_max),

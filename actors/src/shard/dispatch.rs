@@ -178,7 +178,7 @@ impl Shard {
                 reply,
                 asked: Instant::now(),
                 start_deadline: caller::start_deadline().filter(|_| is_request),
-                is_trusted: caller::is_trusted(),
+                context: caller::RequestContext::current(),
                 span: debug_span!(target: caller::LOG_TARGET, "command", device = %id, ?kind),
             };
             let sent = match gate.awake.as_mut().map(|awake| &mut awake.worker) {

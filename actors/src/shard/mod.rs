@@ -50,6 +50,7 @@ use crate::{
         quarantine::FailureTable,
         timers::{Alarm, Alarms},
     },
+    changes::tail::ShardLog,
     configurations::state::{SyncState, Tally},
     events,
     heartbeats::payloads::HeartbeatPayloads,
@@ -97,6 +98,7 @@ pub(crate) struct Shard {
     /// Latest metric values of each device.
     pub(crate) latest: RwLock<LatestTable>,
     pub(crate) checkpoints: Checkpoints,
+    pub(crate) changes: ShardLog,
     pub(crate) alerts: ShardWriter<AlertCache>,
     pub(crate) certificates: ShardWriter,
     pub(crate) controllers: ShardWriter,
@@ -144,6 +146,7 @@ impl Shard {
             last_words: HeartbeatPayloads::default(),
             latest: RwLock::default(),
             checkpoints: Checkpoints::default(),
+            changes: ShardLog::default(),
             certificates: ShardWriter::default(),
             kv: ShardWriter::default(),
             controllers: ShardWriter::default(),

@@ -327,7 +327,8 @@ async fn commit(
             is_stored,
             effects,
         } = decision;
-        adopt::record(shard, &slot, Some(&before), (&change, is_stored), now);
+        let events = adopt::record(shard, &slot, Some(&before), (&change, is_stored), now);
+        shard.common.feed.publish_all(now, slot.id(), events, None);
         for effect in effects {
             match effect {
                 Effect::PublishWill { .. } if Bug::LostWill.is_planted() => {},

@@ -1,5 +1,7 @@
 //! The scope of a permission.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Area, Verb};
 use crate::{
     query::{Field, FieldValues, Query, Value},
@@ -10,7 +12,7 @@ use crate::{
 pub type Selector = Query;
 
 /// The scope of a caller's permission for one verb in one area.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessScope {
     Nothing,
     /// Only the data of matching devices. Other devices appear not to exist.

@@ -58,6 +58,9 @@ pub struct Message {
     /// Set if a rule caused the message. Only shadow requests carry it to other nodes.
     #[serde(skip)]
     pub cause: Option<Arc<Cause>>,
+    /// Sinks and rules ignore this copy, because they get the message from the change log.
+    #[serde(skip)]
+    pub is_logged: bool,
 }
 
 /// The origin of a message and the rules that led to it. Sent between nodes since 0.4.
@@ -89,6 +92,7 @@ impl Message {
             properties: None,
             epoch: SessionEpoch::default(),
             cause: None,
+            is_logged: false,
         }
     }
 

@@ -174,7 +174,7 @@ impl Attributes {
 
     /// Returns whether no user has set an attribute. Ignores `site`, which an edge cluster sets
     /// automatically.
-    pub(super) fn is_blank(&self) -> bool {
+    pub(crate) fn is_blank(&self) -> bool {
         *self
             == Self {
                 derived: self.derived.clone(),

@@ -353,6 +353,15 @@ impl DeviceRecord {
         rule.breaks > 0 && self.flaps.level(now, rule) >= rule.breaks
     }
 
+    /// Whether the change from `before` needs a presence event. A takeover is one event.
+    pub fn has_other_presence(&self, before: Option<&Self>) -> bool {
+        before.is_none_or(|before| {
+            before.presence != self.presence
+                || before.reason != self.reason
+                || before.epoch != self.epoch
+        })
+    }
+
     pub fn is_connected(&self) -> bool {
         self.session
             .as_ref()

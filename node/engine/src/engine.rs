@@ -28,6 +28,7 @@ pub struct Engine {
     transport: Option<Arc<dyn Transport>>,
     gateway: GatewayTasks,
     delta_scan: TaskHandle,
+    change_retention: TaskHandle,
     actors: Running,
 }
 
@@ -66,6 +67,7 @@ impl Engine {
         )
         .await?;
         let delta_scan = fleet.spawn_delta_scan();
+        let change_retention = fleet.spawn_change_retention();
         let (router, gateway) = FleetRouter::start(fleet, fleets, timing);
         let router = Arc::new(router);
         broker.attach(Arc::new(Arc::downgrade(&router)));
@@ -75,6 +77,7 @@ impl Engine {
             transport,
             gateway,
             delta_scan,
+            change_retention,
             actors,
         })
     }
@@ -112,6 +115,7 @@ impl Engine {
     /// Finishes in-flight work and stops.
     pub async fn stop(self, timeout: Duration) {
         self.delta_scan.shutdown().await;
+        self.change_retention.shutdown().await;
         self.gateway.shutdown().await;
         self.actors.shutdown(timeout).await;
     }

@@ -194,13 +194,21 @@ impl Broker {
 
     /// Like [`Self::publish_external`], but retries the failed parts, also through an outage.
     pub async fn publish_with_retries(&self, message: Message) -> Result<(), PublishError> {
-        let began = tokio::time::Instant::now();
         let author = Author::Trusted;
-        let mut settled = self
-            .accept_external(message.clone(), author, true)
-            .await?
-            .settled()
-            .await;
+        let accepted = self.accept_external(message.clone(), author, true).await?;
+        self.settle_with_retries(accepted.settled(), &message, author)
+            .await
+    }
+
+    /// Awaits the first attempt for a message, and retries its failed parts through an outage.
+    pub async fn settle_with_retries(
+        &self,
+        attempt: impl Future<Output = Settled>,
+        message: &Message,
+        author: Author<'_>,
+    ) -> Result<(), PublishError> {
+        let began = tokio::time::Instant::now();
+        let mut settled = attempt.await;
         let mut rejections = 0;
         for attempt in 0.. {
             rejections += u32::from(settled.outcome != Outcome::Unavailable);
@@ -213,7 +221,7 @@ impl Broker {
             tokio::time::sleep(RETRY_BACKOFF.delay(attempt, 0)).await;
             let retried = settled.retry(RetryContext {
                 common: &self.common,
-                message: &message,
+                message,
                 author,
             });
             settled = retried.settled().await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use umbel_actors::{
     Committed, Executions, FleetRouter, Missed, PublishTurn, Receipt, Refused, Superseded,
-    TapOutcome, ports::BoxFuture,
+    TapOutcome, caller::RequestContext, ports::BoxFuture,
 };
 use umbel_core::{
     device::Connect,
@@ -149,12 +149,13 @@ impl FleetPort for FleetRouter {
         is_patient: bool,
     ) -> BoxFuture<'static, Result<(), FleetError>> {
         let router = self.clone();
-        Box::pin(async move {
+        // A retry runs on another task, and must keep the author of a publish over HTTP.
+        Box::pin(RequestContext::current().scope(async move {
             map_shadow_result(if is_patient {
                 router.shadow_with_long_timeout(&device, request).await
             } else {
                 router.shadow(&device, request).await
             })
-        })
+        }))
     }
 }

@@ -300,6 +300,7 @@ impl Session {
             expires_at,
             properties,
             cause: None,
+            is_logged: false,
             epoch: if is_told {
                 self.epoch
             } else {

@@ -262,6 +262,7 @@ impl Connections {
                 properties: will.properties.clone(),
                 epoch: SessionEpoch::default(),
                 cause: None,
+                is_logged: false,
             },
             delay: will.delay,
             expiry: will.message_expiry,

@@ -180,6 +180,7 @@ async fn a_retried_will_does_not_replace_a_newer_message() {
         properties: None,
         epoch: SessionEpoch::default(),
         cause: None,
+        is_logged: false,
     };
     let told = world.broker.publish(Arc::new(will));
     world.settle().await;

@@ -1,0 +1,242 @@
+//! Reads the change log from any node.
+
+use std::hash::{BuildHasher as _, RandomState};
+
+use metrics::counter;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use umbel_core::{
+    changes::{Cursor, Position, ReadScope},
+    ids::ShardId,
+};
+
+use super::{
+    metrics::REJECTED_CURSORS,
+    rpc::{
+        ByShard, Entry, ExportShadows, ExportedShadow, GetPositions, ReadChanges, ShardError,
+        ShardPage,
+    },
+};
+use crate::{
+    model::Refused,
+    router::FleetRouter,
+    rpc::{WireRequest, route::FailoverWait},
+};
+
+/// The place at which a reader without a cursor starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Start {
+    Now,
+    Oldest,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum FeedError {
+    #[error(
+        "shard {0} has deleted changes after this cursor: export the shadows again, and consider raising `changes.keep` or `changes.max_size`"
+    )]
+    Expired(ShardId),
+    #[error(
+        "the cursor comes from another cluster, or from before a restore, a repair or a period without a change log: export the shadows again"
+    )]
+    Foreign,
+    #[error(
+        "the change log is off: it needs release 0.4 and `changes.enabled = true` on all nodes"
+    )]
+    Off,
+    #[error(transparent)]
+    Refused(#[from] Refused),
+}
+
+impl FeedError {
+    fn of_shard(shard: ShardId, error: ShardError) -> Self {
+        if matches!(error, ShardError::Expired | ShardError::Foreign) {
+            counter!(REJECTED_CURSORS).increment(1);
+        }
+        match error {
+            ShardError::Expired => Self::Expired(shard),
+            ShardError::Foreign => Self::Foreign,
+            ShardError::Off => Self::Off,
+            ShardError::Refused(why) => Self::Refused(why),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct ChangePage {
+    /// In commit order within each shard.
+    pub entries: Vec<Entry>,
+    pub cursor: Cursor,
+    pub has_more: bool,
+    /// The cursor keeps the positions of these shards.
+    pub unavailable: Vec<ShardId>,
+}
+
+/// The logs of all shards. Cheap to clone.
+#[derive(Clone)]
+pub struct ChangeLog(FleetRouter);
+
+impl FleetRouter {
+    pub fn shard_count(&self) -> usize {
+        self.0.fleet.shards.len()
+    }
+
+    pub fn change_log(&self) -> Result<ChangeLog, FeedError> {
+        let is_on =
+            self.0.fleet.common.config.changes.is_enabled && self.0.supports::<ReadChanges>();
+        is_on.then(|| ChangeLog(self.clone())).ok_or(FeedError::Off)
+    }
+}
+
+impl ChangeLog {
+    pub fn shards(&self) -> Vec<ShardId> {
+        self.0.0.fleet.shard_ids()
+    }
+
+    /// Needs the owners of all shards.
+    pub async fn cursor(&self, start: Start) -> Result<Cursor, FeedError> {
+        let positions = self.positions(start).await;
+        let mut cursor = Cursor::unknown(positions.len());
+        for (shard, position) in positions {
+            cursor.set(
+                shard,
+                position.map_err(|error| FeedError::of_shard(shard, error))?,
+            );
+        }
+        Ok(cursor)
+    }
+
+    pub async fn positions(&self, start: Start) -> ByShard<Position> {
+        self.gather(self.shards(), |shards| GetPositions { shards, start })
+            .await
+    }
+
+    /// Returns up to `limit` changes after the cursor. Fails if no shard is available.
+    pub async fn read(
+        &self,
+        cursor: &Cursor,
+        scope: &ReadScope,
+        limit: usize,
+    ) -> Result<ChangePage, FeedError> {
+        let shards = self.shards();
+        if cursor.shards() != shards.len() {
+            return Err(FeedError::Foreign);
+        }
+
+        let mut page = ChangePage {
+            entries: Vec::new(),
+            cursor: cursor.clone(),
+            has_more: false,
+            unavailable: Vec::new(),
+        };
+        for (shard, result) in self.read_shards(shards, cursor, scope, limit).await {
+            match result {
+                Ok(part) => page.add(shard, part, limit),
+                Err(ShardError::Refused(_)) if page.unavailable.len() + 1 < cursor.shards() => {
+                    page.unavailable.push(shard);
+                },
+                Err(error) => return Err(FeedError::of_shard(shard, error)),
+            }
+        }
+        page.unavailable.sort_unstable();
+        Ok(page)
+    }
+
+    /// Each owner returns its share of `limit`, rounded up.
+    pub async fn read_shards(
+        &self,
+        mut shards: Vec<ShardId>,
+        cursor: &Cursor,
+        scope: &ReadScope,
+        limit: usize,
+    ) -> ByShard<ShardPage> {
+        // A random order keeps a busy shard from starving the others.
+        let order = RandomState::new();
+        shards.sort_by_cached_key(|shard| order.hash_one(shard));
+        let total = shards.len();
+
+        let request = |shards: Vec<ShardId>| ReadChanges {
+            limit: limit.saturating_mul(shards.len()).div_ceil(total),
+            positions: shards
+                .into_iter()
+                .map(|shard| (shard, cursor.get(shard)))
+                .collect(),
+            scope: scope.clone(),
+        };
+        let mut pages = self.gather(shards, request).await;
+        pages.sort_by_cached_key(|(shard, _)| order.hash_one(shard));
+        pages
+    }
+
+    /// Returns one result for each shard.
+    async fn gather<T, R: WireRequest<Reply = ByShard<T>>>(
+        &self,
+        shards: Vec<ShardId>,
+        request: impl Fn(Vec<ShardId>) -> R + Sync,
+    ) -> ByShard<T> {
+        let (replies, missing, why) = match self.0.0.gather_from(shards.clone(), request).await {
+            Ok((replies, missing)) => (replies, missing, Refused::Unavailable),
+            Err(why) => (Vec::new(), shards, why),
+        };
+        let missing = missing.into_iter().map(|shard| (shard, Err(why.into())));
+        replies.into_iter().flatten().chain(missing).collect()
+    }
+
+    pub async fn export(&self) -> Result<ShadowExport, FeedError> {
+        Ok(ShadowExport {
+            cursor: self.cursor(Start::Now).await?,
+            router: self.0.clone(),
+            shards: self.shards(),
+            after: None,
+        })
+    }
+}
+
+impl ChangePage {
+    fn add(&mut self, shard: ShardId, part: ShardPage, limit: usize) {
+        for entry in part.entries {
+            if self.entries.len() == limit {
+                self.has_more = true;
+                return;
+            }
+            self.cursor.set(shard, entry.id.log.at(entry.id.offset));
+            self.entries.push(entry);
+        }
+        self.cursor.set(shard, part.next);
+        self.has_more |= part.has_more;
+    }
+}
+
+/// A scan of all shadows.
+pub struct ShadowExport {
+    /// Taken before the scan, so the feed has every change that the scan misses.
+    pub cursor: Cursor,
+    router: FleetRouter,
+    /// A stack of the unfinished shards.
+    shards: Vec<ShardId>,
+    after: Option<Vec<u8>>,
+}
+
+impl ShadowExport {
+    /// Returns `None` at the end. A page can be empty.
+    pub async fn next_page(
+        &mut self,
+        scope: &ReadScope,
+    ) -> Result<Option<Vec<ExportedShadow>>, Refused> {
+        let Some(&shard) = self.shards.last() else {
+            return Ok(None);
+        };
+        let request = ExportShadows {
+            shard,
+            after: self.after.clone(),
+            scope: scope.clone(),
+        };
+        let page = self.router.0.call_with(request, FailoverWait::Long).await?;
+
+        self.after = page.next;
+        if self.after.is_none() {
+            self.shards.pop();
+        }
+        Ok(Some(page.shadows))
+    }
+}

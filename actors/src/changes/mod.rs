@@ -1,0 +1,43 @@
+//! The replicated log of changes to shadows, presence and the registry.
+//!
+//! A device's records are part of the Raft entry of its change. The shard owner assigns their
+//! offsets ([`tail`]), serves readers ([`owner`]), feeds sinks and rules ([`delivery`]), and deletes
+//! old records ([`retention`]).
+
+mod client;
+mod delivery;
+pub(crate) mod metrics;
+mod owner;
+mod retention;
+mod rows;
+pub(crate) mod rpc;
+pub(crate) mod tail;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+pub use self::{
+    client::{ChangeLog, ChangePage, FeedError, ShadowExport, Start},
+    delivery::{Confirmation, Consumers},
+    rpc::{ByShard, Entry, ExportedShadow, ShardError, ShardPage},
+    tail::{Frontier, LogMark},
+};
+
+#[derive(Clone, Copy, Debug)]
+pub struct ChangeLogConfig {
+    pub is_enabled: bool,
+    pub keep: Duration,
+    /// Limit for all shards together. Each gets an equal share.
+    pub bytes_max: u64,
+}
+
+impl Default for ChangeLogConfig {
+    fn default() -> Self {
+        Self {
+            is_enabled: true,
+            keep: Duration::from_hours(24),
+            bytes_max: 256 << 20,
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Serves readers on the shard owner. They use only stored rows, and wake no actor.
+
+use umbel_core::{
+    changes::{Position, ReadScope, RecordId},
+    device::DeviceRecord,
+    ids::{ClientId, ShardId, Term},
+};
+use umbel_storage::Table;
+
+use super::{
+    Start,
+    rows::Scanner,
+    rpc::{
+        ByShard, Entry, ExportPage, ExportShadows, ExportedShadow, ReadChanges, ShardError,
+        ShardPage,
+    },
+};
+use crate::{fleet::LocalFleet, model::Refused, records, shard::Shard};
+
+/// Bytes that one request reads, whether or not the reader may see them.
+const PAGE_BYTES: u64 = 512 << 10;
+const SHADOWS_PER_SCAN: usize = 64;
+
+impl Shard {
+    /// Like [`Shard::ensure_term`], but does not wait for the recovery.
+    pub(super) fn ensure_owned(&self, term: Term) -> Result<(), Refused> {
+        (self.owned_term()? == term)
+            .then_some(())
+            .ok_or(Refused::NotOwner)
+    }
+}
+
+/// Stores the identity of a new log first, so that the position is valid on the next owner.
+pub(super) async fn position(
+    fleet: &LocalFleet,
+    id: ShardId,
+    start: Start,
+) -> Result<Position, ShardError> {
+    let shard = fleet.shard_by_id(id).ok_or(Refused::NotOwner)?;
+    let term = shard.owned_term()?;
+    if !shard.logs_changes(term)? {
+        return Err(ShardError::Off);
+    }
+
+    let identity = shard.tail(term)?.identity_write()?;
+    if let Some(write) = identity {
+        let receipt = shard.common.ledger.propose(id, term, vec![write]);
+        receipt.await.map_err(Refused::from)?;
+    }
+
+    let mut tail = shard.tail(term)?;
+    tail.stored_identity = Some(tail.identity);
+    Ok(match start {
+        Start::Now => tail.head(),
+        Start::Oldest => tail.identity.id.at(tail.trimmed),
+    })
+}
+
+pub(super) fn read(fleet: &LocalFleet, request: &ReadChanges) -> ByShard<ShardPage> {
+    let mut reader = PageReader {
+        fleet,
+        scope: &request.scope,
+        entries_left: request.limit,
+        bytes_left: PAGE_BYTES,
+    };
+    let positions = request.positions.iter();
+    positions
+        .map(|&(shard, from)| (shard, reader.read(shard, from)))
+        .collect()
+}
+
+struct PageReader<'a> {
+    fleet: &'a LocalFleet,
+    scope: &'a ReadScope,
+    entries_left: usize,
+    bytes_left: u64,
+}
+
+impl PageReader<'_> {
+    fn read(&mut self, id: ShardId, from: Position) -> Result<ShardPage, ShardError> {
+        let shard = self.fleet.shard_by_id(id).ok_or(Refused::NotOwner)?;
+        let term = shard.owned_term()?;
+        let tail = shard.tail(term)?;
+        let log = tail.identity.id;
+        let end = tail.next;
+        if !tail.is_on(&shard) {
+            return Err(ShardError::Off);
+        }
+        drop(tail);
+        if from != log.at(from.offset) || from.offset > end {
+            shard.ensure_owned(term)?;
+            return Err(ShardError::Foreign);
+        }
+
+        let mut page = ShardPage {
+            entries: Vec::new(),
+            next: from,
+            has_more: from.offset < end,
+        };
+        let mut scanner = Scanner::new(shard.rows(), from.offset);
+        while page.has_more && self.entries_left > 0 && self.bytes_left > 0 {
+            let Some((offset, record)) = scanner.next_record()? else {
+                page.has_more = false;
+                break;
+            };
+            self.bytes_left = self.bytes_left.saturating_sub(offset - page.next.offset);
+            page.next.offset = offset;
+            page.has_more = offset < end;
+
+            let device = load_for_scope(&shard, self.scope, &record.client)?;
+            if let Some(record) = self.scope.view(record, device.as_ref()) {
+                let id = RecordId { log, offset };
+                page.entries.push(Entry { id, record });
+                self.entries_left -= 1;
+            }
+        }
+
+        shard.ensure_owned(term)?;
+        if shard.tail(term)?.trimmed > from.offset {
+            return Err(ShardError::Expired);
+        }
+        Ok(page)
+    }
+}
+
+fn load_for_scope(
+    shard: &Shard,
+    scope: &ReadScope,
+    client: &ClientId,
+) -> Result<Option<DeviceRecord>, Refused> {
+    if scope.is_partial() {
+        shard.rows().device(client)
+    } else {
+        Ok(None)
+    }
+}
+
+pub(super) fn export(shard: &Shard, request: ExportShadows) -> Result<ExportPage, Refused> {
+    let term = shard.owned_term()?;
+    let scope = &request.scope;
+    let mut page = ExportPage {
+        shadows: Vec::new(),
+        next: request.after,
+    };
+    let mut bytes = 0;
+
+    'scan: loop {
+        let after = page.next.take();
+        let rows = shard
+            .rows()
+            .scan(Table::Shadow, &[], after.as_deref(), SHADOWS_PER_SCAN)?;
+        if rows.is_empty() {
+            break;
+        }
+        for (key, value) in rows {
+            let stored = shard.rows().decode_shadow(&value)?;
+            if stored.document.is_some()
+                && let Some((device, kind)) = records::parse_shadow_key(&key)
+                && scope.shows_shadows(&device, load_for_scope(shard, scope, &device)?.as_ref())
+            {
+                page.shadows.push(ExportedShadow {
+                    device,
+                    kind,
+                    stored,
+                });
+            }
+            bytes += (key.len() + value.len()) as u64;
+            page.next = Some(key);
+            if bytes >= PAGE_BYTES {
+                break 'scan;
+            }
+        }
+    }
+
+    shard.ensure_owned(term)?;
+    Ok(page)
+}

@@ -1,0 +1,141 @@
+//! RPC messages of the change log. Variants may only be appended.
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    changes::{ChangeRecord, Position, ReadScope, RecordId},
+    ids::{ClientId, NodeId, ShardId},
+    shadow::{ShadowKind, StoredShadow},
+};
+use umbel_storage::spawn_blocking;
+
+use super::{Start, owner};
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{Rpc, Target, macros::requests},
+};
+
+requests! {
+    pub enum ChangeRequest -> ChangeResponse {
+        Positions(GetPositions) since V0_4,
+        Read(ReadChanges) since V0_4,
+        Export(ExportShadows) since V0_4,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub enum ChangeResponse {
+        Positions(ByShard<Position>),
+        Pages(ByShard<ShardPage>),
+        Shadows(ExportPage),
+    }
+}
+
+/// Each shard has its own result, so that one shard's failover does not hide the others.
+pub type ByShard<T> = Vec<(ShardId, Result<T, ShardError>)>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ShardError {
+    /// Records after the position are deleted.
+    Expired,
+    /// The position belongs to another log.
+    Foreign,
+    /// The owner keeps no log.
+    Off,
+    Refused(Refused),
+}
+
+impl From<Refused> for ShardError {
+    fn from(why: Refused) -> Self {
+        Self::Refused(why)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    pub id: RecordId,
+    pub record: ChangeRecord,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardPage {
+    pub entries: Vec<Entry>,
+    /// Also lies after the records that the reader may not see.
+    pub next: Position,
+    pub has_more: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetPositions {
+    pub(super) shards: Vec<ShardId>,
+    pub(super) start: Start,
+}
+
+impl Rpc for GetPositions {
+    type Reply = ByShard<Position>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let positions = self
+            .shards
+            .iter()
+            .map(|shard| owner::position(fleet, *shard, self.start));
+        let positions = join_all(positions).await;
+        Ok(self.shards.into_iter().zip(positions).collect())
+    }
+}
+
+/// Reads the shards in the given order, until the page is full.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadChanges {
+    pub(super) positions: Vec<(ShardId, Position)>,
+    pub(super) scope: ReadScope,
+    pub(super) limit: usize,
+}
+
+impl Rpc for ReadChanges {
+    type Reply = ByShard<ShardPage>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let fleet = fleet.clone();
+        let pages = spawn_blocking(move || owner::read(&fleet, &self)).await;
+        pages.map_err(|_cancelled| Refused::Stopping)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportShadows {
+    pub(super) shard: ShardId,
+    pub(super) after: Option<Vec<u8>>,
+    pub(super) scope: ReadScope,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportPage {
+    pub(super) shadows: Vec<ExportedShadow>,
+    /// The last key that was read. `None` at the end of the shard.
+    pub(super) next: Option<Vec<u8>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedShadow {
+    pub device: ClientId,
+    pub kind: ShadowKind,
+    pub stored: StoredShadow,
+}
+
+impl Rpc for ExportShadows {
+    type Reply = ExportPage;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
+        let page = spawn_blocking(move || owner::export(&shard, self)).await;
+        page.map_err(|_cancelled| Refused::Stopping)?
+    }
+}

@@ -1,0 +1,262 @@
+//! The writing end of a shard's log.
+//!
+//! The owner assigns offsets and proposes under one lock, so records commit in the order of their
+//! offsets. An offset is used again only if its record can never commit.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+};
+
+use metrics::Counter;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use umbel_core::{
+    changes::{ChangeRecord, Consumer, LogId, Position},
+    cluster::Release,
+    ids::{ShardId, Term},
+    time::Timestamp,
+};
+use umbel_storage::{Receipt, Table, Write, change_log};
+
+use super::{
+    delivery::Backlog,
+    rows::{self, Identity},
+};
+use crate::{model::Refused, shard::Shard};
+
+/// The records whose events an owner has published. Devices publish concurrently, in any order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Frontier {
+    /// All records up to this offset are published, or belong to an earlier term.
+    pub complete: u64,
+    /// The end of the newest such record.
+    pub highest: u64,
+}
+
+/// Ties a live event to the log, so that its reader can keep a cursor and detect a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogMark {
+    pub shard: ShardId,
+    /// The end of the commit's records.
+    pub end: Position,
+    pub before: Frontier,
+    /// [`Frontier::complete`] after this event.
+    pub complete: u64,
+}
+
+pub(crate) struct ShardLog {
+    pub(super) tail: Mutex<Tail>,
+    /// Wakes the deliveries.
+    pub(super) committed: Notify,
+    written_bytes: Counter,
+}
+
+impl Default for ShardLog {
+    fn default() -> Self {
+        Self {
+            tail: Mutex::default(),
+            committed: Notify::new(),
+            written_bytes: super::metrics::written_bytes(),
+        }
+    }
+}
+
+/// The owner's state of the log, for one term.
+#[derive(Default)]
+pub(super) struct Tail {
+    pub(super) term: Option<Term>,
+    pub(super) identity: Identity,
+    pub(super) stored_identity: Option<Identity>,
+    /// Records up to here are deleted, or are about to be.
+    pub(super) trimmed: u64,
+    /// No record is older than this.
+    pub(super) oldest_at: Timestamp,
+    pub(super) frontier: Frontier,
+    /// The start of the next record.
+    pub(super) next: u64,
+    /// The starts of the appends that are neither published nor rejected.
+    in_flight: BTreeSet<u64>,
+    pub(super) backlogs: BTreeMap<Consumer, Backlog>,
+}
+
+impl Tail {
+    fn load(shard: &Shard, term: Term) -> Result<Self, Refused> {
+        let stored = shard.rows();
+        let skipped_versions = stored.skipped_versions()?;
+        let stored_identity: Option<Identity> = rows::get(stored, rows::IDENTITY)?;
+        let identity = stored_identity
+            .filter(|identity| identity.skipped_versions == skipped_versions)
+            .unwrap_or_else(|| Identity {
+                id: LogId(RandomState::new().hash_one(term)),
+                skipped_versions,
+            });
+
+        let trimmed = rows::get(stored, rows::TRIMMED)?.unwrap_or(0);
+        let end = rows::find_end(stored, trimmed)?;
+        let backlogs = rows::consumers(stored)?
+            .into_iter()
+            .map(|(consumer, confirmed)| (consumer, Backlog::new(confirmed.max(trimmed), end)));
+        Ok(Self {
+            term: Some(term),
+            identity,
+            stored_identity,
+            trimmed,
+            oldest_at: Timestamp::default(),
+            frontier: Frontier {
+                complete: end,
+                highest: end,
+            },
+            next: end,
+            in_flight: BTreeSet::new(),
+            backlogs: backlogs.collect(),
+        })
+    }
+
+    /// A stored identity proves that all nodes run 0.4, even if this node's map is behind.
+    pub(super) fn is_on(&self, shard: &Shard) -> bool {
+        shard.common.config.changes.is_enabled
+            && (self.stored_identity.is_some() || shard.common.oldest_release() >= Release::V0_4)
+    }
+
+    /// Returns `None` once the identity is stored.
+    pub(super) fn identity_write(&self) -> Result<Option<Write>, Refused> {
+        (self.stored_identity != Some(self.identity))
+            .then(|| rows::put(rows::IDENTITY, &self.identity))
+            .transpose()
+    }
+
+    pub(super) const fn head(&self) -> Position {
+        self.identity.id.at(self.frontier.highest)
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        self.frontier.highest.saturating_sub(self.trimmed)
+    }
+
+    /// Reuses the offsets of rejected appends, because holes count toward the size limit.
+    fn finish_append(&mut self, start: u64) {
+        self.in_flight.remove(&start);
+        if self.in_flight.is_empty() && self.next > self.frontier.highest {
+            self.next = self.frontier.highest;
+            for backlog in self.backlogs.values_mut() {
+                backlog.end = backlog.end.min(self.next);
+            }
+        }
+    }
+}
+
+impl Shard {
+    /// Locks the tail. Its first use in a term loads it.
+    pub(super) fn tail(&self, term: Term) -> Result<MutexGuard<'_, Tail>, Refused> {
+        let mut tail = self.changes.tail.lock();
+        if tail.term != Some(term) {
+            let loaded = Tail::load(self, term)?;
+            if self.common.ledger.term(self.id) != Some(term) {
+                return Err(Refused::NotOwner);
+            }
+            *tail = loaded;
+        }
+        Ok(tail)
+    }
+
+    pub(crate) fn logs_changes(&self, term: Term) -> Result<bool, Refused> {
+        Ok(self.tail(term)?.is_on(self))
+    }
+
+    /// Proposes the writes of a device together with their records.
+    pub(crate) fn propose_logged(
+        self: &Arc<Self>,
+        term: Term,
+        mut writes: Vec<Write>,
+        records: &[ChangeRecord],
+    ) -> Result<(Receipt, Option<Append>), Refused> {
+        let ledger = &self.common.ledger;
+        if records.is_empty() {
+            // The log misses this change, so its cursors must become invalid.
+            if !self.common.config.changes.is_enabled && self.tail(term)?.stored_identity.is_some()
+            {
+                writes.push(Write::delete(Table::Change, rows::IDENTITY));
+            }
+            return Ok((ledger.propose(self.id, term, writes), None));
+        }
+        let encoded: Vec<_> = records.iter().map(rows::encode).collect::<Result<_, _>>()?;
+        let messages = records.iter().flat_map(|record| &record.messages);
+        let consumers: BTreeSet<_> = messages.flat_map(|message| &message.consumers).collect();
+
+        let mut tail = self.tail(term)?;
+        let committed = tail.frontier.highest;
+        let start = tail.next;
+        let end = encoded.iter().fold(start, |offset, record| {
+            change_log::append(&mut writes, offset, record)
+        });
+        writes.extend(tail.identity_write()?);
+        for consumer in consumers {
+            let backlog = tail.backlogs.entry(consumer.clone());
+            let backlog = backlog.or_insert_with(|| Backlog::new(committed, end));
+            backlog.end = end;
+            writes.push(rows::put(
+                &rows::consumer_key(consumer)?,
+                &backlog.confirmed,
+            )?);
+            backlog.start_delivery(self, term, consumer);
+        }
+
+        tail.next = end;
+        tail.in_flight.insert(start);
+        let receipt = ledger.propose(self.id, term, writes);
+        Ok((receipt, Some(Append { term, start, end })))
+    }
+}
+
+/// Proposed records. If their outcome stays unknown, the frontier stops before them for this term.
+#[derive(Clone, Copy)]
+pub(crate) struct Append {
+    term: Term,
+    start: u64,
+    end: u64,
+}
+
+impl Append {
+    /// Call only if the records can never commit.
+    pub(crate) fn reject(self, shard: &Shard) {
+        let mut tail = shard.changes.tail.lock();
+        if tail.term == Some(self.term) {
+            tail.finish_append(self.start);
+        }
+    }
+
+    /// Records the commit. `publish` runs under the lock, so that the feed has the marks in order.
+    pub(crate) fn commit(self, shard: &Shard, publish: impl FnOnce(LogMark)) {
+        let log = &shard.changes;
+        log.written_bytes.increment(self.end - self.start);
+
+        let mut tail = log.tail.lock();
+        let before = tail.frontier;
+        if tail.term == Some(self.term) {
+            let highest = before.highest.max(self.end);
+            tail.stored_identity = Some(tail.identity);
+            tail.frontier.highest = highest;
+            tail.finish_append(self.start);
+            tail.frontier.complete = tail
+                .in_flight
+                .first()
+                .map_or(highest, |start| highest.min(*start));
+        }
+        publish(LogMark {
+            shard: shard.id,
+            end: tail.identity.id.at(self.end),
+            before,
+            complete: tail.frontier.complete,
+        });
+
+        if !tail.backlogs.is_empty() {
+            log.committed.notify_waiters();
+        }
+        if tail.bytes() > shard.log_bytes_max() {
+            shard.common.change_log_full.notify_one();
+        }
+    }
+}

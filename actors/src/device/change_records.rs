@@ -1,0 +1,69 @@
+//! Builds the records that a decision adds to the change log.
+
+use umbel_core::{
+    changes::{Author, Change, ChangeRecord, LoggedMessage, is_change_message},
+    device::{self, DeviceRecord, Effect, Kind, RecordChange},
+    message::Message,
+};
+
+use super::decide::CommandContext;
+use crate::model::Refused;
+
+impl CommandContext<'_> {
+    /// Also marks the messages that sinks and rules get from the log.
+    pub(super) fn change_records(
+        &self,
+        before: Option<&DeviceRecord>,
+        decision: &mut device::Change,
+        author: &Author,
+    ) -> Result<Vec<ChangeRecord>, Refused> {
+        if !self.shard.logs_changes(self.term)? {
+            return Ok(Vec::new());
+        }
+        let mut messages = Vec::new();
+        for effect in &mut decision.effects {
+            if let Effect::Publish(message) = effect {
+                messages.extend(self.divert_to_log(message));
+            }
+        }
+        // Without a commit, the messages repeat those of an earlier record.
+        let Some(Effect::Persist(writes)) = decision.effects.first() else {
+            return Ok(Vec::new());
+        };
+
+        let common = &self.shard.common;
+        let at = common.clock.shared();
+        let record = match &decision.record {
+            RecordChange::Put(next) => Some(next.as_ref()),
+            RecordChange::Keep | RecordChange::Remove => before,
+        };
+        let device = record.filter(|record| record.kind == Kind::Device);
+        let changes = Change::list(
+            before,
+            writes,
+            !messages.is_empty(),
+            at,
+            &common.config.rules.flapping,
+        );
+
+        let records = changes.into_iter().map(|change| ChangeRecord {
+            at,
+            client: self.slot.id().clone(),
+            device_created_at: device.map(|device| device.created_at),
+            author: author.clone(),
+            change,
+            messages: std::mem::take(&mut messages),
+        });
+        Ok(records.collect())
+    }
+
+    /// Returns `None` unless the message announces a change and a sink or a rule selects it.
+    pub(super) fn divert_to_log(&self, message: &mut Message) -> Option<LoggedMessage> {
+        let consumers = self.shard.common.change_consumers.get()?;
+        message.is_logged = is_change_message(message);
+        let matching = message
+            .is_logged
+            .then(|| consumers.matching(&message.topic))?;
+        (!matching.is_empty()).then(|| LoggedMessage::new(message, matching))
+    }
+}

@@ -1,0 +1,109 @@
+//! The author of a change.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    device::{DeviceRecord, DisconnectReason, Input, Kind},
+    ids::ClientId,
+    shadow::Origin,
+};
+
+/// Part of the storage and wire formats.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Author {
+    pub kind: AuthorKind,
+    pub name: Arc<str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AuthorKind {
+    Device,
+    User,
+    /// An API token, or an MQTT client other than the device.
+    App,
+    Rule,
+    Rollout,
+    /// The other end of a site link.
+    Site,
+    /// Umbel itself, for example after a timeout.
+    System,
+}
+
+impl AuthorKind {
+    /// Returns the name used in the API.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Device => "device",
+            Self::User => "user",
+            Self::App => "app",
+            Self::Rule => "rule",
+            Self::Rollout => "rollout",
+            Self::Site => "site",
+            Self::System => "system",
+        }
+    }
+}
+
+impl Author {
+    pub fn new(kind: AuthorKind, name: &str) -> Self {
+        Self {
+            kind,
+            name: name.into(),
+        }
+    }
+
+    /// Attributes an input of `client`. `caller` is the user or the component that sent it, if known.
+    pub fn of(
+        input: &Input,
+        client: &ClientId,
+        record: Option<&DeviceRecord>,
+        caller: Option<&Self>,
+    ) -> Self {
+        let kind = record.map_or(Kind::Device, |record| record.kind);
+        let author = match input {
+            Input::Connect(connect) => Some(Self::client(client, connect.kind)),
+            Input::Disconnect(end) => (end.reason == DisconnectReason::ClientInitiated)
+                .then(|| Self::client(client, kind)),
+            Input::Heartbeat(_) | Input::Announced(_) | Input::Heard { .. } => {
+                Some(Self::client(client, kind))
+            },
+            Input::Shadow { request, .. } => Self::rule(&request.origin)
+                .or_else(|| caller.cloned())
+                .or_else(|| {
+                    let writer = request.origin.client()?;
+                    let kind = if writer == client { kind } else { Kind::App };
+                    Some(Self::client(writer, kind))
+                }),
+            Input::Create { .. }
+            | Input::SetAttributes { .. }
+            | Input::Delete { .. }
+            | Input::Mirror(_) => caller.cloned(),
+            Input::GatewayLost { .. }
+            | Input::Recover { .. }
+            | Input::Timer(_)
+            | Input::WillPublished { .. }
+            | Input::HeartbeatLate { .. }
+            | Input::Expire { .. }
+            | Input::ExpireShadow { .. }
+            | Input::Failed { .. } => None,
+        };
+        author.unwrap_or_else(|| Self::new(AuthorKind::System, "umbel"))
+    }
+
+    fn client(client: &ClientId, kind: Kind) -> Self {
+        let kind = match kind {
+            Kind::Device => AuthorKind::Device,
+            Kind::App => AuthorKind::App,
+        };
+        Self::new(kind, client.as_str())
+    }
+
+    fn rule(origin: &Origin) -> Option<Self> {
+        let Origin::Rule { cause, .. } = origin else {
+            return None;
+        };
+        Some(Self::new(AuthorKind::Rule, cause.rules.last()?.as_str()))
+    }
+}

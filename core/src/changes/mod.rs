@@ -1,0 +1,13 @@
+//! The records and cursors of the change log. Each shard has its own log.
+
+mod author;
+mod cursor;
+mod record;
+mod visibility;
+
+pub use self::{
+    author::{Author, AuthorKind},
+    cursor::{Cursor, LogId, Position, RecordId},
+    record::{Change, ChangeRecord, Consumer, LoggedMessage, Registration, is_change_message},
+    visibility::ReadScope,
+};

@@ -1,0 +1,169 @@
+//! Change records. These types are part of the storage and wire formats.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Author;
+use crate::{
+    device::{Attributes, DeviceRecord, FlappingRule, Presence, Reason, RecordWrite},
+    ids::{ClientId, Name, SessionEpoch},
+    message::{Cause, Message, Qos},
+    shadow::{ShadowKind, StoredShadow},
+    time::Timestamp,
+};
+
+/// Keeps a change with its three messages within one Raft entry.
+const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeRecord {
+    /// Cluster time.
+    pub at: Timestamp,
+    pub client: ClientId,
+    /// Distinguishes devices that have used one ID. `None` for an app, or a shadow without a device.
+    pub device_created_at: Option<Timestamp>,
+    pub author: Author,
+    pub change: Change,
+    /// Only the messages that a sink or a rule has selected.
+    pub messages: Vec<LoggedMessage>,
+}
+
+/// A change holds the whole new state, so a reader can apply it twice.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    Shadow {
+        kind: ShadowKind,
+        stored: StoredShadow,
+    },
+    Presence {
+        presence: Presence,
+        reason: Reason,
+        epoch: SessionEpoch,
+        is_flapping: bool,
+    },
+    Attributes {
+        revision: u64,
+        current: Box<Registration>,
+        previous: Option<Box<Registration>>,
+    },
+    Deleted {
+        previous: Box<Registration>,
+    },
+    /// Never stored. Replaces an edit that took the device out of a reader's scope.
+    LeftScope,
+}
+
+/// The user-managed part of a device record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Registration {
+    pub is_listed: bool,
+    pub attributes: Attributes,
+}
+
+impl Registration {
+    fn boxed(record: &DeviceRecord) -> Box<Self> {
+        Box::new(Self {
+            is_listed: record.listed,
+            attributes: record.attributes.clone(),
+        })
+    }
+}
+
+impl Change {
+    /// Lists the changes that `writes` make. `has_messages` ensures a record that can hold them.
+    pub fn list(
+        before: Option<&DeviceRecord>,
+        writes: &[RecordWrite],
+        has_messages: bool,
+        now: Timestamp,
+        flapping: &FlappingRule,
+    ) -> Vec<Self> {
+        let mut changes = Vec::with_capacity(1);
+        for write in writes {
+            match write {
+                RecordWrite::Shadow { kind, stored } => changes.push(Self::Shadow {
+                    kind: kind.clone(),
+                    stored: stored.clone(),
+                }),
+                RecordWrite::Record(next) => {
+                    if next.has_other_presence(before) || (has_messages && changes.is_empty()) {
+                        changes.push(Self::Presence {
+                            presence: next.presence,
+                            reason: next.reason,
+                            epoch: next.epoch,
+                            is_flapping: next.is_flapping(now, flapping),
+                        });
+                    }
+                    changes.extend(Self::of_attributes(before, next));
+                },
+                RecordWrite::RemoveRecord => changes.extend(before.map(|before| Self::Deleted {
+                    previous: Registration::boxed(before),
+                })),
+                RecordWrite::RemoveShadow { .. } | RecordWrite::DropSessionRows => {},
+            }
+        }
+        changes
+    }
+
+    fn of_attributes(before: Option<&DeviceRecord>, next: &DeviceRecord) -> Option<Self> {
+        let is_edited = match before {
+            Some(before) => before.revision != next.revision,
+            None => next.listed || !next.attributes.is_blank(),
+        };
+        is_edited.then(|| Self::Attributes {
+            revision: next.revision,
+            current: Registration::boxed(next),
+            previous: before.map(Registration::boxed),
+        })
+    }
+}
+
+/// A reader whose position the shard stores.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Consumer {
+    Sink(Name),
+    Rule(Name),
+}
+
+/// An MQTT message that announces a change, and the consumers that must get it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoggedMessage {
+    pub consumers: Vec<Consumer>,
+    topic: String,
+    payload: Bytes,
+    cause: Option<Arc<Cause>>,
+}
+
+impl LoggedMessage {
+    pub fn new(message: &Message, consumers: Vec<Consumer>) -> Self {
+        Self {
+            consumers,
+            topic: message.topic.clone(),
+            payload: message.payload.clone(),
+            cause: message.cause.clone(),
+        }
+    }
+
+    pub fn into_message(self, at: Timestamp) -> Message {
+        Message {
+            cause: self.cause,
+            ..Message::from_cluster(self.topic, self.payload, Qos::AtLeastOnce, at)
+        }
+    }
+}
+
+/// Whether a message of the device state machine announces a commit and fits into its record.
+pub fn is_change_message(message: &Message) -> bool {
+    const SHADOW_SUFFIXES: [&str; 4] = [
+        "/update/delta",
+        "/update/documents",
+        "/update/accepted",
+        "/delete/accepted",
+    ];
+    let topic = &message.topic;
+    message.payload.len() <= MESSAGE_BYTES_MAX
+        && (topic.starts_with("$aws/events/presence/")
+            || SHADOW_SUFFIXES.iter().any(|suffix| topic.ends_with(suffix)))
+}
