@@ -80,6 +80,7 @@ fn a_restore_names_unfinished_actions_and_holds_them_until_the_hold_is_deleted()
     eventually("the job is queued", || {
         (get(&node, "rollouts/update/status")["counts"]["queued"] == 1).then_some(())
     });
+    let changes = get(&node, "changes");
     let file = back_up(&node);
     node.send_sigterm();
     assert_eq!(node.wait_for_exit(), Some(0));
@@ -91,6 +92,8 @@ fn a_restore_names_unfinished_actions_and_holds_them_until_the_hold_is_deleted()
         assert!(summary.contains(expected), "{summary}");
     }
     node.start_again();
+    let stale = format!("changes?cursor={}", changes["cursor"].as_str().unwrap());
+    assert_eq!(get(&node, &stale)["type"], "/api/problems/cursor-invalid");
     let mut door = connect(&node);
     send(&node, "POST", "devices/door/commands", &command("new"));
     let first = door.message(TEST_TIMEOUT).unwrap().topic;

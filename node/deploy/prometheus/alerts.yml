@@ -355,6 +355,12 @@ groups:
         annotations:
           summary: 'the sink {{ $labels.sink }} loses records: {{ $labels.reason }}'
           action: 'see the reasons in docs/sinks.md'
+      - alert: UmbelChangesUndelivered
+        expr: sum(increase(umbel_changes_undelivered_total[10m])) > 0
+        labels: { severity: page }
+        annotations:
+          summary: 'a sink or a rule fell behind the change log and lost messages'
+          action: 'find it with `umbel ctl sink list` or `umbel ctl rule list`, and raise `changes.max_size`'
       - alert: UmbelSinkHasDeadLetters
         expr: sum by (sink) (umbel_sink_dead_letters) > 0
         for: 5m

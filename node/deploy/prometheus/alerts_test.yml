@@ -290,9 +290,18 @@ tests:
       - { series: 'umbel_sink_spool_bytes{job="umbel", instance="a", sink="gone"}', values: '0x30' }
       - { series: 'umbel_sink_spool_limit_bytes{job="umbel", instance="a", sink="gone"}', values: '0x30' }
       - { series: 'umbel_sink_dropped_total{job="umbel", instance="a", sink="lake", reason="spool_full"}', values: '0x20 5x10' }
+      - { series: 'umbel_changes_undelivered_total{job="umbel", instance="a"}', values: '0x20 5x10' }
       - { series: 'umbel_sink_dead_letters{job="umbel", instance="a", sink="lake"}', values: '1x30' }
       - { series: 'umbel_sink_dead_letters{job="umbel", instance="b", sink="lake"}', values: '2x30' }
     alert_rule_test:
+      - { alertname: UmbelChangesUndelivered, eval_time: 15m, exp_alerts: [] }
+      - alertname: UmbelChangesUndelivered
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: page }
+            exp_annotations:
+              summary: 'a sink or a rule fell behind the change log and lost messages'
+              action: 'find it with `umbel ctl sink list` or `umbel ctl rule list`, and raise `changes.max_size`'
       - { alertname: UmbelSinkFails, eval_time: 4m, exp_alerts: [] }
       - alertname: UmbelSinkFails
         eval_time: 25m

@@ -30,10 +30,12 @@ pub enum Kind {
     Stopping,
     OutcomeUnknown,
     IdentityProvider,
+    CursorExpired,
+    CursorInvalid,
 }
 
 impl Kind {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::InvalidRequest,
         Self::Unauthorized,
         Self::Forbidden,
@@ -55,6 +57,8 @@ impl Kind {
         Self::Stopping,
         Self::OutcomeUnknown,
         Self::IdentityProvider,
+        Self::CursorExpired,
+        Self::CursorInvalid,
     ];
 
     /// The stable name.
@@ -86,6 +90,7 @@ impl Kind {
             // Not 503, which guarantees that the request had no effect.
             Self::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
             Self::IdentityProvider => StatusCode::BAD_GATEWAY,
+            Self::CursorExpired | Self::CursorInvalid => StatusCode::GONE,
         }
     }
 
@@ -112,6 +117,8 @@ impl Kind {
             Self::Stopping => "The node is stopping",
             Self::OutcomeUnknown => "Outcome unknown",
             Self::IdentityProvider => "Identity provider error",
+            Self::CursorExpired => "The cursor has expired",
+            Self::CursorInvalid => "The cursor belongs to another change log",
         }
     }
 
@@ -157,6 +164,9 @@ impl Kind {
                 "The request was applied once or not at all, for example because a node failed. If the response has `Retry-After`, the \
                  request is idempotent and you can retry it. Otherwise, first check whether it was applied."
             },
+            Self::CursorExpired | Self::CursorInvalid => {
+                "Replace your copy with /api/v1/shadows/export, and continue from its cursor."
+            },
             Self::IdentityProvider => {
                 "Log in with a password, or try again later; `detail` says what is wrong."
             },
@@ -181,6 +191,8 @@ impl Kind {
             | Self::HeadersTooLarge
             | Self::Internal
             | Self::IdentityProvider
+            | Self::CursorExpired
+            | Self::CursorInvalid
             // It depends on the method: see `retried`.
             | Self::OutcomeUnknown => None,
         }

@@ -14,6 +14,7 @@ pub mod backup;
 pub mod cameras;
 pub mod catalog;
 pub mod certificates;
+pub mod changes;
 pub mod clients;
 pub mod cluster;
 pub mod configurations;

@@ -7,7 +7,6 @@ use umbel_core::{
     backoff::{Backoff, Jitter},
     ids::Name,
     sinks::Target,
-    time::Timestamp,
     topic::mix,
 };
 
@@ -197,7 +196,7 @@ impl Delivery {
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
-        prepare(&mut batch.items, self.run, self.queue.host.now());
+        prepare(&mut batch.items, self.run, &self.queue);
         let sent = connection.send(&mut batch.items).await;
         self.apply_outcomes().await?;
         sent
@@ -231,7 +230,7 @@ impl Delivery {
         let Some(probe) = rest.first_mut() else {
             return Ok(());
         };
-        prepare(std::slice::from_mut(probe), self.run, self.queue.host.now());
+        prepare(std::slice::from_mut(probe), self.run, &self.queue);
         let sent = connection.send(std::slice::from_mut(probe)).await;
         if probe.outcome == Some(Outcome::Delivered) {
             let key = probe.record.key();
@@ -321,11 +320,17 @@ fn resolve_probes(items: &mut [InFlightRecord]) {
     }
 }
 
-fn prepare(items: &mut [InFlightRecord], run: u64, now: Timestamp) {
+fn prepare(items: &mut [InFlightRecord], run: u64, queue: &Queue) {
+    let now = queue.host.now();
     let sent_at = Instant::now();
     for item in items {
         let record = &mut item.record;
-        record.is_late |= record.id.run != run || now.since(record.received_at()) > LATE_AFTER;
+        let is_inherited = if record.id.is_logged() {
+            record.received_at() < queue.started_at
+        } else {
+            record.id.run != run
+        };
+        record.is_late |= is_inherited || now.since(record.received_at()) > LATE_AFTER;
         item.sent_at = sent_at;
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod receipt;
 
 use std::{
     io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -16,7 +17,10 @@ use tokio::{
     task::spawn_blocking,
     time::sleep,
 };
-use umbel_core::sinks::{OverflowPolicy, SpoolLimits};
+use umbel_core::{
+    sinks::{OverflowPolicy, SpoolLimits},
+    time::Timestamp,
+};
 
 use self::receipt::{Flushed, Receipt, RecordState};
 use crate::{
@@ -44,6 +48,9 @@ pub(crate) struct Queue {
     dir: PathBuf,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) stats: Stats,
+    pub(crate) started_at: Timestamp,
+    /// The numbers of the records in the spool.
+    pub(crate) spooled: Mutex<Range<u64>>,
     limits: Mutex<SpoolLimits>,
     pending: Mutex<Pending>,
     has_pending: Notify,
@@ -89,6 +96,8 @@ impl Queue {
     pub(crate) fn new(dir: &Path, host: Arc<dyn Host>, stats: Stats, limits: SpoolLimits) -> Self {
         Self {
             dir: dir.to_owned(),
+            started_at: host.now(),
+            spooled: Mutex::default(),
             host,
             stats,
             limits: Mutex::new(limits),
@@ -409,6 +418,8 @@ impl Queue {
             self.stats.lost(LossReason::DiskError, losses.unwritten);
             self.stats.lost(LossReason::Damaged, losses.damaged);
         }
+        let first = spools.waiting.first();
+        *self.spooled.lock() = first..first + spools.waiting.waiting().0;
         self.stats
             .spooled(spools.waiting.waiting(), spools.dead.waiting().0);
         done

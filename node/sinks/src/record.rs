@@ -1,7 +1,7 @@
 //! Spool records and their encoding. Numbers are little-endian. Strings and lists are
 //! length-prefixed.
 
-use std::fmt;
+mod id;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use umbel_core::{
@@ -12,25 +12,12 @@ use umbel_core::{
     topic::device_scope,
 };
 
+pub(crate) use self::id::RecordId;
+
 const REPORT: u8 = 1;
 const MESSAGE: u8 = 2;
 /// A report followed by [`RowIds`].
 const NUMBERED_REPORT: u8 = 3;
-
-/// Identifies a record across redeliveries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RecordId {
-    /// Random value, chosen at each node start.
-    pub(crate) run: u64,
-    /// Increases within a run.
-    pub(crate) number: u64,
-}
-
-impl fmt::Display for RecordId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}-{}", self.run, self.number)
-    }
-}
 
 /// A report or message to deliver.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,5 +1,7 @@
 //! Runs a node's sinks according to their definitions, and routes published data to them.
 
+mod logged;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
@@ -22,6 +24,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 use umbel_core::{
+    changes,
     ids::Name,
     message::Message,
     sinks::{DeadLetter, Sink, State, Status, Target},
@@ -352,13 +355,15 @@ impl Sinks {
 }
 
 impl Sinks {
-    /// Queues the result of a rule for one sink. Fails if the sink would skip it.
+    /// Queues the result of a rule for one sink. Fails if the sink would skip it. The result of a logged change has an `id`.
     pub fn push_result(
         &self,
         sink: &Name,
         rule: &Name,
         message: &Message,
+        id: Option<changes::RecordId>,
     ) -> Result<SpoolFuture, String> {
+        let id = id.map_or_else(|| self.id(), RecordId::from);
         let all = self.all.read();
         let running = all
             .get(sink)
@@ -375,11 +380,9 @@ impl Sinks {
             let report = crate::rule_result::to_report(rule, message)?;
             running
                 .queue
-                .push(|out| put_report(out, self.id(), &message.topic, &report, None))
+                .push(|out| put_report(out, id, &message.topic, &report, None))
         } else {
-            running
-                .queue
-                .push(|out| put_message(out, self.id(), message))
+            running.queue.push(|out| put_message(out, id, message))
         };
         Ok(wait_for_all(vec![receipt]))
     }
@@ -404,7 +407,7 @@ impl SinkPort for Sinks {
     }
 
     fn tap(&self, message: &Message) -> Option<SpoolFuture> {
-        if !self.has_topics.load(Ordering::Acquire) {
+        if message.is_logged || !self.has_topics.load(Ordering::Acquire) {
             return None;
         }
         let mut receipts = Vec::new();

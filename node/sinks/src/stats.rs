@@ -29,6 +29,7 @@ pub(crate) enum LossReason {
     TooLarge,
     DeadLettersFull,
     InboundRefused,
+    ChangeLogFull,
 }
 
 impl LossReason {

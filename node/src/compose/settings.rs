@@ -167,6 +167,7 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
         events: config.events.limits,
         named_shadows_max: config.quotas.named_shadows,
         trusted_clients: config.quotas.trusted_clients.clone(),
+        changes: config.changes,
         audit_kept: config.audit.keep,
         rules,
         ..defaults

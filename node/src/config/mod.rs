@@ -7,6 +7,7 @@
 mod addresses;
 mod backup;
 mod cameras;
+mod changes;
 mod cluster;
 mod events;
 mod f2_certificates;

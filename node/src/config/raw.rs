@@ -37,6 +37,7 @@ file! {
     quotas: super::quotas::Quotas,
     memory: super::memory::Memory,
     storage: Storage,
+    changes: super::changes::Changes,
     history: super::history::History,
     events: super::events::Events,
     media: super::events::Media,

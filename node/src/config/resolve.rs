@@ -60,6 +60,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         quotas: super::quotas::resolve(raw)?,
         memory: super::memory::resolve(&raw.memory)?,
         storage: storage(raw)?,
+        changes: super::changes::resolve(raw)?,
         history: super::history::resolve(raw)?,
         events: Box::new(super::events::resolve(raw)?),
         backup: super::backup::resolve(raw)?.map(Box::new),

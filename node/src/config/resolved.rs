@@ -36,6 +36,7 @@ pub struct Config {
     pub quotas: super::ResolvedQuotas,
     pub memory: super::MemoryConfig,
     pub storage: Storage,
+    pub changes: umbel_actors::changes::ChangeLogConfig,
     /// `None` if this node stores no history.
     pub history: Option<umbel_services::history::HistorySettings>,
     /// Storage of device events and media.

@@ -11,7 +11,7 @@ const WARNING_MARGIN_MAX: u64 = 5 << 30;
 pub(crate) const VOLUME_LIMITS_FILE: &str = "volume-limits";
 
 /// Returns `u64::MAX` if the size is unknown. The folder need not exist yet.
-fn volume_bytes(folder: &Path) -> u64 {
+pub(super) fn volume_bytes(folder: &Path) -> u64 {
     let mut paths = folder.ancestors().chain([Path::new(".")]);
     let status = paths.find_map(|path| rustix::fs::statvfs(path).ok());
     let bytes = status.map(|status| status.f_blocks.saturating_mul(status.f_frsize));

@@ -19,6 +19,7 @@ use super::{
     audit::AuditFilter,
     catalog::{ResourceCommand, Verb},
     certificates::CertificateCommand,
+    changes::ChangeArgs,
     client::read_json,
     clients::ClientCommand,
     cluster::{ClusterCommand, NodeCommand, ShardCommand},
@@ -128,6 +129,8 @@ pub enum Command {
     /// Read and write shadows.
     #[command(subcommand)]
     Shadow(ShadowCommand),
+    /// Show the changes of shadows, presence and the registry, with their authors.
+    Changes(ChangeArgs),
     /// Inspect and disconnect MQTT clients.
     #[command(subcommand)]
     Client(ClientCommand),

@@ -19,6 +19,7 @@ mod artifacts;
 mod audit;
 mod catalog;
 pub mod certificates;
+mod changes;
 pub mod client;
 mod clients;
 mod cluster;
@@ -189,6 +190,7 @@ fn dispatch(
         },
         Command::Diff(files) => Box::pin(async move { catalog::diff(client, &files).await }),
         Command::Shadow(args) => Box::pin(shadows::run(client, args, style)),
+        Command::Changes(args) => Box::pin(changes::run(client, args, style)),
         Command::Client(args) => Box::pin(clients::run(client, args, style)),
         Command::Trace(args) => Box::pin(diagnostics::run(client, args, style)),
         Command::Configuration(args) => Box::pin(configurations::run(client, args, style)),

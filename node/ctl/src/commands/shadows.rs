@@ -8,6 +8,7 @@ use super::{
     CommandOutput,
     args::JsonSource,
     client::{Client, Method},
+    download::copy_out,
     failure::CommandError,
     list,
     show::{Style, cell, items, pretty_document, text},
@@ -23,6 +24,8 @@ pub enum ShadowCommand {
         /// Device ID.
         device: String,
     },
+    /// Write all shadows as JSON lines. The last line has the cursor for `umbel ctl changes`.
+    Export,
     /// Delete a shadow.
     Delete {
         /// Device ID.
@@ -72,6 +75,13 @@ pub(super) async fn run(
             let path = ["api", "v1", "devices", &device, "shadows", &name];
             let shadow = client.document(&path, &[]).await?;
             Ok(stdout_output(show_shadow(&shadow, style)))
+        },
+        ShadowCommand::Export => {
+            let response = client
+                .download(&["api", "v1", "shadows", "export"], &[])
+                .await?;
+            copy_out(response.into_body(), "export", true).await?;
+            Ok(CommandOutput::default())
         },
         ShadowCommand::List { device } => {
             let path = ["api", "v1", "devices", &device, "shadows"];

@@ -18,7 +18,10 @@ const TOPICS: [(&str, &str); 9] = [
         "Data",
         "stream rule sink event profile controller enrollment",
     ),
-    ("History", "history timeline presence outages heartbeats"),
+    (
+        "History",
+        "history changes timeline presence outages heartbeats",
+    ),
     ("Alerts", "alert alert-rule channel"),
     (
         "Security",

@@ -43,6 +43,7 @@ mod body;
 mod cameras;
 pub(crate) mod catalog;
 mod certificates;
+mod changes;
 pub(crate) mod clients;
 mod cluster;
 mod configurations;
@@ -219,6 +220,7 @@ pub(crate) fn table() -> Vec<Route> {
         cameras::routes(),
         catalog::routes(),
         certificates::routes(),
+        changes::routes(),
         clients::routes(),
         cluster::routes(),
         configurations::routes(),

@@ -146,9 +146,12 @@ pub(crate) async fn record(
     request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let principal = request.extensions().get();
+    let principal = request.extensions().get::<Principal>();
     let context = RequestContext {
         is_trusted: principal.is_some_and(|principal| audit.is_trusted(principal)),
+        author: principal
+            .filter(|principal| principal.by != access::AuthMethod::Anonymous)
+            .map(Principal::author),
         ..RequestContext::current()
     };
     context

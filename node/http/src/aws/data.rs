@@ -12,6 +12,7 @@ use axum::{
     middleware::Next,
     response::Response,
 };
+use umbel_actors::caller::with_author;
 use umbel_core::{
     access::{AccessScope, Verb},
     escalation::equivalent_permission,
@@ -103,7 +104,9 @@ pub(super) async fn divert(
             &parts,
         )
         .await?;
-    let authority = Authority::Policy(caller.ok_or_else(forbidden)?);
+    let caller = caller.ok_or_else(forbidden)?;
+    let author = caller.author();
+    let authority = Authority::Policy(caller);
     parts.extensions.insert(DataCaller {
         services,
         authority,
@@ -113,7 +116,7 @@ pub(super) async fn divert(
         .find(|route| route.path == path.as_str() && route.accepts(&parts.method));
     let route =
         route.ok_or_else(|| AwsError::new(Exception::MethodNotAllowed, "Method not allowed"))?;
-    Ok((route.handler)(Request::from_parts(parts, body)).await)
+    Ok(with_author(author, (route.handler)(Request::from_parts(parts, body))).await)
 }
 
 #[derive(Clone)]

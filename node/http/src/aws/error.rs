@@ -342,7 +342,10 @@ impl From<Problem> for AwsError {
             Kind::Unauthorized | Kind::Forbidden => Exception::Forbidden,
             Kind::NotFound => Exception::ResourceNotFound,
             Kind::MethodNotAllowed => Exception::MethodNotAllowed,
-            Kind::Conflict | Kind::PreconditionFailed => Exception::Conflict,
+            Kind::Conflict
+            | Kind::PreconditionFailed
+            | Kind::CursorExpired
+            | Kind::CursorInvalid => Exception::Conflict,
             Kind::TooLarge => Exception::RequestEntityTooLarge,
             Kind::UnsupportedMediaType => Exception::UnsupportedDocumentEncoding,
             Kind::TooManyRequests => Exception::Throttling,

@@ -128,7 +128,7 @@ async fn handle_request(
     let span = debug_span!(target: LOG_TARGET, "http", request = &*id, method = %asked, route);
     let context = RequestContext {
         id: (!span.is_disabled()).then(|| Arc::clone(&id)),
-        is_trusted: false,
+        ..RequestContext::default()
     };
     let responding = context.scope(Box::pin(edge.respond(request, next, &id)));
     let answer = match responding.instrument(span.clone()).await {

@@ -57,7 +57,12 @@ fn id(index: u64) -> String {
     (NOW.millis() * 1000 + index).to_string()
 }
 
+/// Returns the sequence number in a frame's ID.
 fn id_of(frame: &str) -> &str {
+    full_id_of(frame).split('.').next().unwrap_or_default()
+}
+
+fn full_id_of(frame: &str) -> &str {
     frame
         .lines()
         .find_map(|line| line.strip_prefix("id: "))
@@ -106,7 +111,7 @@ async fn resume_from_an_evicted_id_reports_lag_and_continues() {
     let lagged = reader.frame().await;
     assert!(
         lagged.contains("event: lagged")
-            && lagged.contains(&format!(r#"data: {{"next":{}}}"#, id(5))),
+            && lagged.contains(&format!(r#"data: {{"next":{},"replayed":false}}"#, id(5))),
         "{lagged}"
     );
     // Resuming from this ID yields the next event, not another `lagged`.
@@ -117,14 +122,38 @@ async fn resume_from_an_evicted_id_reports_lag_and_continues() {
 }
 
 #[tokio::test]
-async fn slow_reader_loses_events_without_blocking() {
+async fn a_slow_reader_blocks_no_write_and_gets_each_change_once_from_the_log() {
     let api = Api::new().await;
     let mut reader = SseReader::open(&api, "/api/v1/events", &[]).await;
     for _ in 0..FEED_CAPACITY * 4 {
         api.node.update_shadow("a").await;
     }
-    assert!(reader.frame().await.contains("event: lagged"));
-    assert!(reader.frame().await.contains("event: shadow"));
+    assert!(reader.frame().await.contains(r#""replayed":true"#));
+    for version in 1..=FEED_CAPACITY * 4 {
+        assert!(
+            reader
+                .frame()
+                .await
+                .contains(&format!(r#""version":{version},"#))
+        );
+    }
+    api.node.update_shadow("b").await;
+    assert!(reader.frame().await.contains(r#""client":"b""#));
+}
+
+#[tokio::test]
+async fn the_id_of_another_cluster_reports_a_gap_without_a_replay() {
+    let api = Api::new().await;
+    let mut reader = SseReader::open(&api, "/api/v1/events", &[]).await;
+    api.node.update_shadow("a").await;
+    let frame = reader.frame().await;
+
+    let other = Api::new().await;
+    let headers = [("last-event-id", full_id_of(&frame))];
+    let mut reader = SseReader::open(&other, "/api/v1/events", &headers).await;
+    while !reader.frame().await.contains(r#""replayed":false"#) {}
+    other.node.update_shadow("b").await;
+    assert!(reader.frame().await.contains(r#""client":"b""#));
 }
 
 #[tokio::test]

@@ -9,6 +9,7 @@
 mod api_audit;
 mod api_catalog;
 mod api_certificates;
+mod api_changes;
 mod api_clients;
 mod api_cluster;
 mod api_configurations;

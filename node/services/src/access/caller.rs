@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use umbel_core::{ids::DeviceId, policy::Compiled};
+use umbel_core::{
+    changes::{Author, AuthorKind},
+    ids::DeviceId,
+    policy::Compiled,
+};
 
 /// A device that authenticated with a client certificate.
 #[derive(Clone)]
@@ -19,6 +23,15 @@ pub struct Caller {
 pub struct PolicyCaller {
     pub device: Option<DeviceId>,
     pub policy: Arc<Compiled>,
+}
+
+impl PolicyCaller {
+    pub fn author(&self) -> Author {
+        match &self.device {
+            Some(device) => Author::new(AuthorKind::Device, device.as_str()),
+            None => Author::new(AuthorKind::App, "$https"),
+        }
+    }
 }
 
 impl From<Caller> for PolicyCaller {

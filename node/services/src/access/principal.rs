@@ -4,6 +4,7 @@ use std::{fmt, sync::Arc};
 
 use umbel_core::{
     access::Permissions,
+    changes::{Author, AuthorKind},
     ids::{DeviceId, Name},
 };
 
@@ -34,6 +35,16 @@ pub enum AuthMethod {
 }
 
 impl Principal {
+    pub fn author(&self) -> Author {
+        match &self.by {
+            AuthMethod::Session(_) | AuthMethod::Local => Author::new(AuthorKind::User, &self.name),
+            AuthMethod::Token(_) | AuthMethod::Anonymous => {
+                Author::new(AuthorKind::App, &self.name)
+            },
+            AuthMethod::Certificate(device) => Author::new(AuthorKind::Device, device.as_str()),
+        }
+    }
+
     /// Returns the anonymous principal, which has no permissions.
     pub fn anonymous() -> Self {
         Self {

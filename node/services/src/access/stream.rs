@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use tokio::time::{sleep, timeout};
-use umbel_core::access::{AccessScope, Area, Verb};
+use umbel_core::{
+    access::{AccessScope, Area, Verb},
+    changes::ReadScope,
+};
 
 use super::{
     principal::{AuthMethod, Principal},
@@ -27,6 +30,13 @@ impl StreamPrincipal {
     /// Returns the current read scope for an area.
     pub fn read_scope(&self, area: Area) -> Scope {
         Scope(self.0.load().rights.scope(area, Verb::Read))
+    }
+
+    pub fn change_scope(&self) -> ReadScope {
+        ReadScope {
+            shadows: self.read_scope(Area::Shadows).0,
+            devices: self.read_scope(Area::Devices).0,
+        }
     }
 
     /// Keeps the principal up to date, and resolves when it loses read permission on `area`.

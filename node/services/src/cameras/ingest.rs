@@ -7,9 +7,10 @@ use bytes::Bytes;
 use ring::hmac;
 use serde_json::Map;
 use tokio::{task::spawn_blocking, time::sleep};
-use umbel_actors::{EditError, EventStore};
+use umbel_actors::{EditError, EventStore, caller};
 use umbel_core::{
     cameras::{self, Entry},
+    changes::{Author, AuthorKind},
     device::Presence,
     events::{Attachment, Data, EventPart, NAME_BYTES_MAX, Outcome},
     ids::{DeviceId, EventId},
@@ -272,13 +273,13 @@ impl CameraService {
     /// A camera may upload before it has ever connected.
     async fn register(&self, id: &DeviceId) -> Result<(), ServiceError> {
         let typed = Bytes::from(format!(r#"{{"type":"{}"}}"#, cameras::PROFILE));
-        let written = match self.services.devices.get(id).await? {
+        let write = match self.services.devices.get(id).await? {
             Some(device) if cameras::is_camera(&device.record.attributes) => return Ok(()),
-            Some(_) => self.services.devices.patch(id, typed, None).await,
-            None if self.settings.admits_all => self.services.devices.create(id, typed).await,
+            Some(_) => self.services.devices.patch(id, typed, None),
+            None if self.settings.admits_all => self.services.devices.create(id, typed),
             None => return Err(ServiceError::not_found("camera", id.as_str())),
         };
-        match written {
+        match caller::with_author(Author::new(AuthorKind::Device, id.as_str()), write).await {
             Ok(_) | Err(EditError::Exists) => Ok(()),
             Err(error) => Err(error.into()),
         }

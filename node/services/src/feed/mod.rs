@@ -3,6 +3,7 @@
 mod model;
 pub(crate) mod peers;
 mod relay;
+mod resume;
 mod visibility;
 
 use std::{pin::Pin, sync::Arc};
@@ -14,6 +15,7 @@ use self::relay::Relay;
 pub use self::{
     model::{CHANGES, Change, Event},
     relay::ForwardedEvent,
+    resume::Frame,
     visibility::filter_visible,
 };
 use crate::cluster::ClusterService;
@@ -36,12 +38,15 @@ pub struct FeedService {
     router: FleetRouter,
     cluster: ClusterService,
     relay: Arc<Relay>,
+    /// Distinguishes the sequence numbers of this process from those of others.
+    run: String,
 }
 
 impl FeedService {
     pub(crate) fn new(router: FleetRouter, cluster: ClusterService) -> Self {
         Self {
             relay: Relay::new(cluster.0.clock.wall()),
+            run: format!("{:08x}", rand::random::<u32>()),
             router,
             cluster,
         }

@@ -1,7 +1,8 @@
 //! Change notifications for devices and apps.
 
 use serde::{Deserialize, Serialize};
-use umbel_actors::{FleetEvent, FleetEventKind};
+use umbel_actors::{FleetEvent, FleetEventKind, changes::LogMark};
+use umbel_core::changes::{self, ChangeRecord};
 use utoipa::ToSchema;
 
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Event {
     /// An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
-    /// different number on another node.
+    /// different number on another node. A replayed event can repeat a number.
     pub sequence: u64,
     /// The time of the event.
     pub at: Moment,
@@ -22,6 +23,43 @@ pub struct Event {
     /// The change.
     #[serde(flatten)]
     pub change: Change,
+    #[serde(skip)]
+    pub(super) mark: Option<LogMark>,
+}
+
+impl Event {
+    pub(super) fn from_record(record: &ChangeRecord, sequence: u64) -> Option<Self> {
+        let change = match &record.change {
+            changes::Change::Shadow { kind, stored } => Change::Shadow {
+                shadow: kind.name().unwrap_or(CLASSIC).to_owned(),
+                version: stored.version,
+                deleted: stored.document.is_none(),
+            },
+            changes::Change::Presence {
+                presence,
+                reason,
+                epoch,
+                is_flapping,
+            } => Change::Presence {
+                state: (*presence).into(),
+                reason: Some(reason.as_str().to_owned()),
+                epoch: epoch.0,
+                flapping: *is_flapping,
+            },
+            changes::Change::Attributes { revision, .. } => Change::Attributes {
+                revision: *revision,
+            },
+            changes::Change::Deleted { .. } => Change::Deleted,
+            changes::Change::LeftScope => return None,
+        };
+        Some(Self {
+            sequence,
+            at: record.at.into(),
+            client: record.client.to_string(),
+            change,
+            mark: None,
+        })
+    }
 }
 
 impl From<&FleetEvent> for Event {
@@ -78,6 +116,7 @@ impl From<&FleetEvent> for Event {
         };
         Self {
             sequence: event.seq,
+            mark: event.mark,
             at: event.at.into(),
             client: event.device.as_str().to_owned(),
             change,

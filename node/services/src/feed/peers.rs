@@ -27,6 +27,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const EVENTS_MAX: usize = 256;
 /// Local buffer size. When it is full, polling pauses and events stay in the peer's ring buffer.
 const BUFFERED_EVENTS_MAX: usize = 1024;
+/// The relay numbers the notice.
+const GAP: FeedItem = FeedItem::Lagged { next: 0 };
 
 /// Serves a long poll from a peer.
 async fn poll_events(fleet: &LocalFleet, from: Option<u64>) -> EventBatch {
@@ -71,20 +73,22 @@ async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
     let mut changes = cluster.0.nodes.changes();
     let mut tasks = JoinSet::new();
     let mut asked: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
+    let mut is_late = false;
     let mut repairs = cluster.repair_count();
     loop {
-        // A repair can undo changes that readers have seen. The relay numbers the notice.
+        // A repair can undo changes that readers have seen.
         let previous = std::mem::replace(&mut repairs, cluster.repair_count());
-        if previous != repairs && sender.send(FeedItem::Lagged { next: 0 }).await.is_err() {
+        if previous != repairs && sender.send(GAP).await.is_err() {
             return;
         }
         asked.retain(|_, task| !task.is_finished());
         for peer in cluster.0.nodes.peers() {
             if peer.reach == Reachability::Connected && !asked.contains_key(&peer.node) {
-                let task = follow(cluster.clone(), peer.node, sender.clone());
+                let task = follow(cluster.clone(), peer.node, is_late, sender.clone());
                 asked.insert(peer.node, tasks.spawn(critical("feed_follower", task)));
             }
         }
+        is_late = true;
         if changes.changed().await.is_err() {
             return;
         }
@@ -92,11 +96,22 @@ async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
 }
 
 /// Polls one node until it leaves the cluster or the receiver is dropped.
-async fn follow(cluster: ClusterService, node: NodeId, sender: mpsc::Sender<FeedItem>) {
+/// With `is_late`, the node was unreachable when the stream began.
+async fn follow(
+    cluster: ClusterService,
+    node: NodeId,
+    is_late: bool,
+    sender: mpsc::Sender<FeedItem>,
+) {
     let mut from = None;
+    let mut is_failing = false;
     loop {
         let answer = cluster.call(node, PollFeed { from }, RPC_TIMEOUT).await;
         let Ok(answer) = answer else {
+            // The node may never return to report what it has lost.
+            if !std::mem::replace(&mut is_failing, true) && sender.send(GAP).await.is_err() {
+                return;
+            }
             let is_known = cluster.0.nodes.peers().iter().any(|peer| peer.node == node);
             if !is_known || sender.is_closed() {
                 return;
@@ -104,10 +119,11 @@ async fn follow(cluster: ClusterService, node: NodeId, sender: mpsc::Sender<Feed
             sleep(RETRY_DELAY).await;
             continue;
         };
+        let has_missed_start = from.is_none() && (is_late || is_failing);
         from = Some(answer.next);
-        let gap = answer
-            .has_gap
-            .then_some(FeedItem::Lagged { next: answer.next });
+        is_failing = false;
+
+        let gap = (answer.has_gap || has_missed_start).then_some(GAP);
         let events = answer
             .told
             .into_iter()

@@ -1,7 +1,7 @@
 //! Merges the events of all nodes into one local feed.
 //!
 //! Events originate at a device's shard owner. While this node has a reader, it also reads its
-//! peers' feeds and numbers all events in arrival order. `Last-Event-ID` therefore resumes only on
+//! peers' feeds and numbers all events in arrival order. A sequence number therefore resumes only on
 //! the same node.
 //!
 //! A reader gets a lag notice if it switches nodes, if it returns after the relay was idle, or if a
@@ -21,6 +21,7 @@ use tokio::{
     task::JoinHandle,
     time::{Instant, sleep},
 };
+use umbel_actors::changes::LogMark;
 use umbel_core::{supervision::critical, time::Timestamp};
 
 use super::{
@@ -42,12 +43,25 @@ pub struct ForwardedEvent {
     change: String,
 }
 
+/// The JSON of a forwarded event. Releases before 0.4 ignore the mark.
+#[derive(Serialize, Deserialize)]
+struct MarkedChange {
+    #[serde(flatten)]
+    change: Change,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mark: Option<LogMark>,
+}
+
 impl From<&Event> for ForwardedEvent {
     fn from(event: &Event) -> Self {
+        let marked = MarkedChange {
+            change: event.change.clone(),
+            mark: event.mark,
+        };
         Self {
             at_ms: event.at.0.millis(),
             client: event.client.clone(),
-            change: serde_json::to_string(&event.change).unwrap_or_default(),
+            change: serde_json::to_string(&marked).unwrap_or_default(),
         }
     }
 }
@@ -55,12 +69,13 @@ impl From<&Event> for ForwardedEvent {
 impl ForwardedEvent {
     /// The event, unless it is of a kind that only a newer release knows.
     pub fn into_event(self, sequence: u64) -> Option<Event> {
-        let change: Change = serde_json::from_str(&self.change).ok()?;
+        let MarkedChange { change, mark } = serde_json::from_str(&self.change).ok()?;
         Some(Event {
             sequence,
             at: Timestamp::from_millis(self.at_ms).into(),
             client: self.client,
             change,
+            mark,
         })
     }
 }
@@ -238,6 +253,8 @@ impl Drop for Reader {
 #[cfg(test)]
 mod tests {
     use tokio::sync::mpsc;
+    use umbel_actors::changes::Frontier;
+    use umbel_core::{changes::LogId, ids::ShardId};
 
     use super::*;
     use crate::time::Moment;
@@ -250,6 +267,12 @@ mod tests {
             at: Moment(NOW),
             client: client.to_owned(),
             change: Change::Attributes { revision: 3 },
+            mark: Some(LogMark {
+                shard: ShardId(1),
+                end: LogId(2).at(9),
+                before: Frontier::default(),
+                complete: 9,
+            }),
         }
     }
 

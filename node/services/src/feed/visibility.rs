@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, future, sync::Arc};
 use futures_util::{Stream, StreamExt};
 use umbel_core::{access::Area, ids::DeviceId};
 
-use super::{Change, Event, FeedItem};
+use super::{Change, Event, FeedItem, Frame};
 use crate::{Services, access::StreamPrincipal};
 
 /// Concurrent device lookups. Some are RPCs to other nodes.
@@ -19,21 +19,29 @@ enum DeviceVisibility {
     Visible,
     Hidden,
     Gone,
+    /// The lookup failed.
+    Unknown,
 }
 
-/// Keeps the events that the reader may see when they arrive.
+/// Keeps the events that the reader may see when they arrive. An event that cannot be checked becomes a gap.
 pub fn filter_visible(
-    feed: impl Stream<Item = FeedItem> + Send,
+    feed: impl Stream<Item = Frame> + Send,
     reader: StreamPrincipal,
     services: Arc<Services>,
-) -> impl Stream<Item = FeedItem> + Send {
+) -> impl Stream<Item = Frame> + Send {
     let judged =
         feed.map(move |next| check_visibility(next, reader.clone(), Arc::clone(&services)));
     let mut seen = BTreeSet::new();
     judged
         .buffered(LOOKUP_CONCURRENCY)
-        .filter_map(move |(next, known)| {
-            let is_shown = match (&next, known) {
+        .filter_map(move |(mut next, known)| {
+            if let (FeedItem::Event(event), Some(DeviceVisibility::Unknown)) = (&next.item, &known)
+            {
+                next.item = FeedItem::Lagged {
+                    next: event.sequence + 1,
+                };
+            }
+            let is_shown = match (&next.item, known) {
                 (FeedItem::Lagged { .. }, _) | (_, None) => true,
                 (FeedItem::Event(event), Some(known)) => track_visibility(&mut seen, event, &known),
             };
@@ -54,17 +62,18 @@ fn track_visibility(seen: &mut BTreeSet<String>, event: &Event, known: &DeviceVi
             seen.remove(&event.client);
             false
         },
+        DeviceVisibility::Unknown => false,
         DeviceVisibility::Gone => seen.remove(&event.client),
     }
 }
 
 /// Looks up the event's device if the reader has a device scope.
 async fn check_visibility(
-    next: FeedItem,
+    next: Frame,
     reader: StreamPrincipal,
     services: Arc<Services>,
-) -> (FeedItem, Option<DeviceVisibility>) {
-    let FeedItem::Event(event) = &next else {
+) -> (Frame, Option<DeviceVisibility>) {
+    let (FeedItem::Event(event), false) = (&next.item, next.is_replayed) else {
         return (next, None);
     };
     let scope = reader.read_scope(match event.change {
@@ -81,11 +90,15 @@ async fn check_visibility(
     if scope.is_unrestricted() {
         return (next, None);
     }
+    if scope.is_empty() {
+        return (next, Some(DeviceVisibility::Hidden));
+    }
     let known = match DeviceId::parse(&event.client) {
         Ok(device) => match services.devices.get(&device).await {
             Ok(Some(device)) if scope.contains(&device) => DeviceVisibility::Visible,
             Ok(None) => DeviceVisibility::Gone,
-            Ok(Some(_)) | Err(_) => DeviceVisibility::Hidden,
+            Ok(Some(_)) => DeviceVisibility::Hidden,
+            Err(_) => DeviceVisibility::Unknown,
         },
         Err(_) => DeviceVisibility::Hidden,
     };

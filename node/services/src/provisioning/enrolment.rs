@@ -9,9 +9,10 @@ use futures_util::future::Either;
 use rustls::pki_types::CertificateDer;
 use serde_json::json;
 use tokio::time::sleep;
-use umbel_actors::{DeviceView, EditError};
+use umbel_actors::{DeviceView, EditError, caller};
 use umbel_core::{
     access::Permissions,
+    changes::{Author, AuthorKind},
     device::{Attributes, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError, enrollment_marker},
     ids::{DeviceId, Name},
     provisioning::{self, EnrollmentAttributes, EnrollmentContext, ProvisioningDeniedError},
@@ -207,12 +208,18 @@ async fn write(
     current: Option<&DeviceView>,
     patch: Bytes,
 ) -> Result<DeviceView, EditError> {
-    let Some(current) = current else {
-        return services.devices.create(device, patch).await;
-    };
-    let revision = Some(current.record.revision);
-    let written = services.devices.patch(device, patch, revision).await;
-    devices::ensure_listed(services, device, written).await
+    // A device that enrolls itself has no principal yet.
+    let operator = caller::author().filter(|author| author.kind != AuthorKind::Device);
+    let author = operator.unwrap_or_else(|| Author::new(AuthorKind::Device, device.as_str()));
+    caller::with_author(author, async {
+        let Some(current) = current else {
+            return services.devices.create(device, patch).await;
+        };
+        let revision = Some(current.record.revision);
+        let written = services.devices.patch(device, patch, revision).await;
+        devices::ensure_listed(services, device, written).await
+    })
+    .await
 }
 
 impl EnrolmentCredential {

@@ -5,6 +5,7 @@ use std::future::ready;
 use futures_util::FutureExt as _;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
+    changes::RecordId,
     ids::Name,
     message::Message,
     rules::Failure,
@@ -28,9 +29,10 @@ impl RuleEngine {
         sink: &Name,
         rule: &Name,
         message: &Message,
+        id: Option<RecordId>,
     ) -> Result<Started, String> {
         let sinks = self.sinks.upgrade().ok_or(STOPPING)?;
-        let stored = sinks.push_result(sink, rule, message)?;
+        let stored = sinks.push_result(sink, rule, message, id)?;
         let sink = sink.clone();
         Ok(Box::pin(async move {
             stored.await.map_err(|retry| {

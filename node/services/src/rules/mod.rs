@@ -3,6 +3,7 @@
 mod action;
 mod backlog;
 mod fan_out;
+mod logged;
 mod run;
 mod status;
 
@@ -249,6 +250,9 @@ impl Environment for RuleEngine {
 
 impl Rules for RuleEngine {
     fn apply(&self, message: &Message, author: Author<'_>) -> Option<RuleEffects> {
+        if message.is_logged {
+            return None;
+        }
         let rules = self.rules.load();
         let is_consumed = parse_basic_ingest(&message.topic)
             .is_some_and(|(name, _)| rules.by_name.contains_key(name));

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
+    changes::RecordId,
     ids::Name,
     message::Message,
     rules::{Environment, Input},
@@ -55,6 +56,8 @@ struct RunState<'a> {
     /// The publisher's connection, which may close while the run waits.
     connection: Option<(String, IpAddr)>,
     cause_id: Option<u64>,
+    /// Gives the results of a logged change the same IDs in every run.
+    record: Option<RecordId>,
     /// The length of the chain when the run began. It is positive after a shadow.
     earlier_rules: usize,
     /// The run began with a message of the cluster that has no known cause.
@@ -147,11 +150,17 @@ impl<'a> Run<'a> {
             cause_id: step.message.cause.as_ref().map(|cause| cause.id),
             earlier_rules: step.chain().len(),
             is_untraced: step.message.publisher.is_none() && step.message.cause.is_none(),
+            record: None,
             republishes: 0,
             waiting: VecDeque::new(),
             pending: Vec::new(),
         };
         Self { step, state }
+    }
+
+    pub(super) fn with_record(mut self, id: RecordId) -> Self {
+        self.state.record = Some(id);
+        self
     }
 
     /// Starts all actions or takes a place in the backlog, so results keep the order of their messages.
@@ -232,6 +241,7 @@ impl<'a> Run<'a> {
                 publisher: state.publisher.into_owned(),
                 connection: engine.connection(&message),
                 cause_id: state.cause_id,
+                record: state.record,
                 earlier_rules: state.earlier_rules,
                 is_untraced: state.is_untraced,
                 republishes: state.republishes,
@@ -294,7 +304,7 @@ impl<'a> Run<'a> {
     }
 }
 
-async fn settle_all(pending: Pending) -> Settled {
+pub(super) async fn settle_all(pending: Pending) -> Settled {
     let mut settled = Settled::DONE;
     for actions in pending {
         settled = settled.and(actions.await);

@@ -68,9 +68,13 @@ impl Meter {
     }
 
     pub(super) fn record_failure(&self, failure: &Failure, at: Timestamp) {
-        self.failures.increment(1);
+        self.record_failures(1, failure, at);
+    }
+
+    pub(super) fn record_failures(&self, count: u64, failure: &Failure, at: Timestamp) {
+        self.failures.increment(count);
         let mut status = self.status.lock();
-        status.failures += 1;
+        status.failures += count;
         status.last_failure = Some((
             at,
             format!("{}: {}", failure.failed_action, failure.error_message),

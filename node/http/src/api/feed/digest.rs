@@ -23,7 +23,7 @@ use umbel_actors::ClusterTally;
 use umbel_core::access::Area;
 use umbel_services::{
     access::{Permit, Principal, StreamPrincipal},
-    feed::{CHANGES, Event, EventStream, FeedItem, filter_visible},
+    feed::{CHANGES, Event, EventStream, FeedItem, Frame, filter_visible},
 };
 
 use super::{RETRY, until_stop};
@@ -143,10 +143,14 @@ impl Watcher {
         let mut events = Vec::new();
         if let Some((client, feed)) = &mut self.followed {
             let (found, is_whole) = drain_client_events(feed, client);
-            let found = stream::iter(found).map(FeedItem::Event);
+            let found = stream::iter(found).map(|event| Frame {
+                id: String::new(),
+                item: FeedItem::Event(event),
+                is_replayed: false,
+            });
             let seen = filter_visible(found, self.reader.clone(), Arc::clone(&services));
             for next in seen.collect::<Vec<_>>().await {
-                if let FeedItem::Event(event) = next {
+                if let FeedItem::Event(event) = next.item {
                     changed.insert(event.change.name());
                     events.push(event);
                 }

@@ -1,7 +1,7 @@
 //! Presence and shadow changes as server-sent events.
 //!
-//! A slow reader loses events and is notified. It never applies backpressure to the fleet. A reader
-//! resumes with `Last-Event-ID` as long as the ring buffer still holds that event.
+//! A slow reader never applies backpressure to the fleet. It gets a notice, and then the missed
+//! changes from the change log.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use umbel_core::access::Area;
 use umbel_services::{
     access::{Permit, Principal, StreamPrincipal},
-    feed::{CHANGES, Event, FeedItem, filter_visible},
+    feed::{CHANGES, Event, FeedItem, Frame, filter_visible},
 };
 
 use super::{
@@ -63,8 +63,8 @@ struct StreamFilter {
 
 /// Stream change events.
 ///
-/// Each event is named after the kind of change. A `lagged` event marks lost events. The stream ends when the caller loses
-/// permission to read it.
+/// Each event is named after the kind of change. A `lagged` event marks a gap. If it has `"replayed": true`, the missed changes of
+/// shadows, presence and the registry follow. The stream ends when the caller loses permission to read it.
 #[umbel_macros::route(
     get,
     path = "/api/v1/events",
@@ -74,7 +74,7 @@ struct StreamFilter {
     tag = "devices",
     params(
         Filter,
-        ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event", example = "42")
+        ("Last-Event-ID" = Option<String>, Header, description = "Resume after the event with this ID, on any node", example = "42")
     ),
     responses(
         (status = 200, description = "An event stream. Each `data` is an Event",
@@ -90,8 +90,11 @@ pub(super) async fn stream(
 ) -> Result<Response, Problem> {
     let wanted = parse_filter(&parameters)?;
     let permit = context.stream_slot(&principal)?;
-    let feed = context.services.feed.events(last_seen(&headers));
     let reader = StreamPrincipal::new(principal);
+    let last_id = headers
+        .get(LAST_EVENT_ID)
+        .map(|id| id.to_str().unwrap_or_default().trim());
+    let feed = context.services.feed.resume(last_id, reader.clone()).await;
     let shut_out = reader
         .clone()
         .wait_until_unauthorized(context.gatekeeper, Area::Devices);
@@ -118,20 +121,8 @@ fn parse_filter(parameters: &Parameters) -> Result<StreamFilter, Problem> {
     })
 }
 
-/// Parses `Last-Event-ID`. An invalid ID counts as 0, so the reader learns of what it missed.
-fn last_seen(headers: &HeaderMap) -> Option<u64> {
-    let value = headers.get(LAST_EVENT_ID)?;
-    Some(
-        value
-            .to_str()
-            .ok()
-            .and_then(|text| text.trim().parse().ok())
-            .unwrap_or(0),
-    )
-}
-
 fn frames(
-    feed: impl Stream<Item = FeedItem> + Send,
+    feed: impl Stream<Item = Frame> + Send,
     wanted: StreamFilter,
     permit: Permit,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send {
@@ -146,18 +137,22 @@ fn frames(
     stream::once(future::ready(hello)).chain(rest).map(Ok)
 }
 
-fn frame(next: FeedItem, wanted: &StreamFilter) -> Option<sse::Event> {
-    match next {
+fn frame(
+    Frame {
+        id,
+        item,
+        is_replayed,
+    }: Frame,
+    wanted: &StreamFilter,
+) -> Option<sse::Event> {
+    match item {
         FeedItem::Event(event) => wanted.includes(&event).then(|| {
-            let frame = sse::Event::default()
-                .id(event.sequence.to_string())
-                .event(event.change.name());
+            let frame = sse::Event::default().id(id).event(event.change.name());
             frame.json_data(&event).ok()
         })?,
         FeedItem::Lagged { next } => {
             metrics::counter!(names::STREAM_LAGS).increment(1);
-            let id = next.saturating_sub(1).to_string();
-            let data = json!({ "next": next }).to_string();
+            let data = json!({ "next": next, "replayed": is_replayed }).to_string();
             Some(sse::Event::default().id(id).event("lagged").data(data))
         },
     }

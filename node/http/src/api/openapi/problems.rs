@@ -38,6 +38,9 @@ pub(crate) struct LoginErrors;
 /// Error responses of login through an identity provider.
 pub(crate) struct OidcErrors;
 
+/// Error responses of a read of the change log.
+pub(crate) struct FeedErrors;
+
 const COMMON_KINDS: [Kind; 10] = [
     Kind::InvalidRequest,
     Kind::Unauthorized,
@@ -103,6 +106,14 @@ impl IntoResponses for ChangeErrors {
     fn responses() -> Responses {
         let mut responses = ResourceErrors::responses();
         responses.extend(declare(&[Kind::Conflict, Kind::UnsupportedMediaType]));
+        responses
+    }
+}
+
+impl IntoResponses for FeedErrors {
+    fn responses() -> Responses {
+        let mut responses = declare(&COMMON_KINDS);
+        responses.extend(declare(&[Kind::Conflict, Kind::CursorExpired]));
         responses
     }
 }

@@ -153,9 +153,10 @@ impl RunState<'_> {
                 return self.republish(firing, message, &provenance);
             };
             message.publisher.clone_from(&original.publisher);
+            self.record = self.record.map(|id| id.derive(sink.as_str()));
             firing
                 .engine
-                .send_to_sink(sink, &firing.active.name, &message)
+                .send_to_sink(sink, &firing.active.name, &message, self.record)
         });
         started.unwrap_or_else(|error| match &action.sink {
             Some(sink) => reject(SINK, sink.as_str(), error),

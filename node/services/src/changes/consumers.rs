@@ -1,0 +1,76 @@
+//! Passes the messages of the change log to this node's sinks and rules.
+
+use std::sync::Arc;
+
+use umbel_actors::{
+    changes::{Confirmation, Consumers},
+    ports::{BoxFuture, Clock},
+};
+use umbel_cluster::meta::Freshness;
+use umbel_core::{
+    changes::{Consumer, RecordId},
+    message::Message,
+};
+use umbel_sinks::Sinks;
+
+use crate::{Services, rules::RuleEngine};
+
+/// Call this after the rules are loaded.
+pub fn attach_consumers(services: &Services, freshness: Arc<Freshness>) {
+    let node = &services.cluster.0;
+    node.fleet.attach_change_consumers(Arc::new(LocalConsumers {
+        sinks: Arc::clone(&node.sinks),
+        rules: Arc::clone(&node.rules),
+        clock: Arc::clone(&node.clock),
+        freshness,
+    }));
+}
+
+struct LocalConsumers {
+    sinks: Arc<Sinks>,
+    rules: Arc<RuleEngine>,
+    clock: Arc<dyn Clock>,
+    freshness: Arc<Freshness>,
+}
+
+impl Consumers for LocalConsumers {
+    fn matching(&self, topic: &str) -> Vec<Consumer> {
+        let sinks = self.sinks.matching(topic).into_iter().map(Consumer::Sink);
+        let rules = self.rules.matching(topic).into_iter().map(Consumer::Rule);
+        sinks.chain(rules).collect()
+    }
+
+    fn is_ready(&self) -> bool {
+        self.freshness.is_current()
+    }
+
+    fn deliver<'a>(
+        &'a self,
+        consumer: &'a Consumer,
+        messages: Vec<(RecordId, Message)>,
+    ) -> BoxFuture<'a, Confirmation> {
+        Box::pin(async move {
+            let sinks = match consumer {
+                Consumer::Sink(name) => {
+                    self.sinks.push_logged(name, &messages).await;
+                    vec![name.clone()]
+                },
+                Consumer::Rule(name) => {
+                    self.rules.apply_logged(name, &messages).await;
+                    self.rules.sinks_to_confirm(name)
+                },
+            };
+            // A spool is on one disk, so only the destination can confirm.
+            Box::new(self.sinks.delivery_check(&sinks)) as Confirmation
+        })
+    }
+
+    fn record_loss(&self, consumer: &Consumer, messages: u64) {
+        match consumer {
+            Consumer::Sink(name) => self.sinks.record_log_loss(name, messages),
+            Consumer::Rule(name) => self
+                .rules
+                .record_log_loss(name, messages, self.clock.shared()),
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! Fills the gaps of a live event stream from the change log.
+//!
+//! The [`LogMark`] of each event lets a reader keep a cursor without reading the log. It reads the log
+//! after a gap in the marks or in the stream, and when a shard stays ahead of its cursor.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use tokio::time::sleep;
+use umbel_actors::{
+    FleetRouter,
+    changes::{ByShard, Entry, LogMark, ShardError, Start},
+    ports::BoxFuture,
+};
+use umbel_core::{
+    changes::{Cursor, Position},
+    ids::ShardId,
+    time::Timestamp,
+};
+
+use super::{Change, Event, EventStream, FeedItem, FeedService};
+use crate::access::StreamPrincipal;
+
+/// Also the time that a live event has to arrive, before the reader takes it from the log.
+const HEAD_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const PAGE_SIZE: usize = 500;
+const REPLAYED_CLIENTS_MAX: usize = 10_000;
+
+/// An item with its SSE ID.
+pub struct Frame {
+    /// `SEQUENCE.RUN.CURSOR`, or only the sequence number without a change log.
+    pub id: String,
+    pub item: FeedItem,
+    /// An event comes from the log, and is within the reader's scope. A gap is filled from the log.
+    pub is_replayed: bool,
+}
+
+/// The parts of a `Last-Event-ID`.
+struct ResumePoint {
+    sequence: u64,
+    /// The sequence number belongs to this process.
+    is_local: bool,
+    cursor: Option<Cursor>,
+}
+
+impl ResumePoint {
+    /// Also accepts a sequence number or a cursor alone. Any other text causes a lag notice.
+    fn parse(id: &str, run: &str) -> Self {
+        let mut parts = id.split('.');
+        Self {
+            sequence: parts.next().and_then(|text| text.parse().ok()).unwrap_or(0),
+            is_local: parts.next().is_none_or(|text| text == run),
+            cursor: Cursor::parse(parts.next().unwrap_or(id)),
+        }
+    }
+}
+
+impl FeedService {
+    /// Streams the events after `last_id`, or from now.
+    pub fn resume(
+        &self,
+        last_id: Option<&str>,
+        principal: StreamPrincipal,
+    ) -> BoxFuture<'static, BoxStream<'static, Frame>> {
+        let point = last_id.map(|id| ResumePoint::parse(id, &self.run));
+        let after = point
+            .as_ref()
+            .map(|point| if point.is_local { point.sequence } else { 0 });
+        let heads = stream::unfold(self.router.clone(), |router| async move {
+            sleep(HEAD_CHECK_INTERVAL).await;
+            Some((read_heads(&router).await, router))
+        });
+        let mut reader = Reader {
+            router: self.router.clone(),
+            principal,
+            live: self.events(after),
+            heads: heads.boxed(),
+            run: self.run.clone(),
+            live_sequence: after.unwrap_or(0),
+            sent_sequence: 0,
+            cursor: Cursor::unknown(self.router.shard_count()),
+            shards: BTreeMap::new(),
+            to_replay: BTreeSet::new(),
+            replayed_presence: BTreeMap::new(),
+            ready: VecDeque::new(),
+        };
+
+        Box::pin(async move {
+            reader.start(point).await;
+            let frames = stream::unfold(reader, |mut reader| async move {
+                Some((reader.next().await?, reader))
+            });
+            frames.boxed()
+        })
+    }
+}
+
+async fn read_heads(router: &FleetRouter) -> ByShard<Position> {
+    match router.change_log() {
+        Ok(log) => log.positions(Start::Now).await,
+        Err(_off) => Vec::new(),
+    }
+}
+
+#[derive(Default)]
+struct ShardState {
+    /// Live events up to this offset are duplicates.
+    replayed: u64,
+    /// The highest offset among the live events since the last gap.
+    highest: u64,
+    /// The end of the log at the previous check.
+    head: Position,
+}
+
+struct Reader {
+    router: FleetRouter,
+    principal: StreamPrincipal,
+    live: EventStream,
+    heads: BoxStream<'static, ByShard<Position>>,
+    run: String,
+    live_sequence: u64,
+    sent_sequence: u64,
+    /// All changes before it were sent.
+    cursor: Cursor,
+    shards: BTreeMap<ShardId, ShardState>,
+    to_replay: BTreeSet<ShardId>,
+    /// Keeps a late `stale`, which is not in the log, from following a newer presence.
+    replayed_presence: BTreeMap<String, Timestamp>,
+    ready: VecDeque<Frame>,
+}
+
+impl Reader {
+    async fn start(&mut self, point: Option<ResumePoint>) {
+        let Some(point) = point else {
+            for (shard, head) in read_heads(&self.router).await {
+                self.cursor.set(shard, head.unwrap_or_default());
+            }
+            return;
+        };
+
+        self.sent_sequence = point.sequence;
+        let cursor = point
+            .cursor
+            .filter(|cursor| cursor.shards() == self.cursor.shards());
+        for (shard, position) in cursor.iter().flat_map(Cursor::positions) {
+            self.set_replayed(shard, position);
+        }
+    }
+
+    async fn next(&mut self) -> Option<Frame> {
+        while self.ready.is_empty() {
+            if !self.to_replay.is_empty() {
+                self.replay().await;
+                continue;
+            }
+            tokio::select! {
+                biased;
+                item = self.live.next() => match item? {
+                    FeedItem::Event(event) => self.on_event(event),
+                    FeedItem::Lagged { next } => self.on_lag(next),
+                },
+                heads = self.heads.next() => self.on_heads(heads?),
+            }
+        }
+        self.ready.pop_front()
+    }
+
+    fn on_event(&mut self, event: Event) {
+        self.live_sequence = event.sequence;
+        let is_next = if let Some(mark) = &event.mark {
+            // Only the log knows whether a deleted device was in the scope.
+            let needs_log =
+                event.change == Change::Deleted && self.principal.change_scope().is_partial();
+            self.advance(mark, needs_log)
+        } else {
+            let replayed = self.replayed_presence.get(&event.client);
+            !matches!(event.change, Change::Presence { .. })
+                || replayed.is_none_or(|at| *at <= event.at.0)
+        };
+        if is_next {
+            self.sent_sequence = event.sequence;
+            self.push(FeedItem::Event(event), false);
+        }
+    }
+
+    /// Returns `false` for an event that was replayed, or will be.
+    fn advance(&mut self, mark: &LogMark, needs_log: bool) -> bool {
+        let position = self.cursor.get(mark.shard);
+        let state = self.shards.entry(mark.shard).or_default();
+        let is_same_log = position.tag == mark.end.tag;
+        if is_same_log && mark.end.offset <= state.replayed {
+            return false;
+        }
+
+        let is_contiguous = is_same_log
+            && mark.before.complete <= position.offset
+            && mark.before.highest <= position.offset.max(state.highest);
+        if position.is_known() && (needs_log || !is_contiguous) {
+            self.schedule_replay(mark.shard);
+            return false;
+        }
+
+        state.highest = state.highest.max(mark.before.highest).max(mark.end.offset);
+        let offset = position.offset.max(mark.complete);
+        self.cursor.set(mark.shard, Position { offset, ..mark.end });
+        true
+    }
+
+    fn on_lag(&mut self, next: u64) {
+        self.live_sequence = next.saturating_sub(1);
+        let known = self
+            .cursor
+            .positions()
+            .filter(|(_, position)| position.is_known());
+        for (shard, _) in known.collect::<Vec<_>>() {
+            self.schedule_replay(shard);
+        }
+        self.push(
+            FeedItem::Lagged { next },
+            self.to_replay.len() == self.cursor.shards(),
+        );
+    }
+
+    /// Finds the commits whose owner failed before it published them, and retries failed replays.
+    fn on_heads(&mut self, heads: ByShard<Position>) {
+        for (shard, head) in heads {
+            let Ok(head) = head else { continue };
+            let position = self.cursor.get(shard);
+            let previous = std::mem::replace(&mut self.shards.entry(shard).or_default().head, head);
+            if !position.is_known() {
+                self.cursor.set(shard, previous);
+            } else if position.tag != head.tag || position.offset < previous.offset {
+                self.schedule_replay(shard);
+            }
+        }
+    }
+
+    fn schedule_replay(&mut self, shard: ShardId) {
+        self.shards.entry(shard).or_default().highest = 0;
+        self.to_replay.insert(shard);
+    }
+
+    fn set_replayed(&mut self, shard: ShardId, position: Position) {
+        self.cursor.set(shard, position);
+        self.shards.entry(shard).or_default().replayed = position.offset;
+    }
+
+    async fn replay(&mut self) {
+        let shards = Vec::from_iter(std::mem::take(&mut self.to_replay));
+        let scope = self.principal.change_scope();
+        let pages = match self.router.change_log() {
+            Ok(log) => {
+                log.read_shards(shards, &self.cursor, &scope, PAGE_SIZE)
+                    .await
+            },
+            Err(_off) => shards
+                .into_iter()
+                .map(|shard| (shard, Err(ShardError::Off)))
+                .collect(),
+        };
+
+        let mut has_loss = false;
+        for (shard, page) in pages {
+            match page {
+                Ok(page) => {
+                    for entry in page.entries {
+                        self.push_entry(shard, &entry);
+                    }
+                    self.set_replayed(shard, page.next);
+                    self.to_replay.extend(page.has_more.then_some(shard));
+                },
+                Err(ShardError::Refused(_)) => {},
+                Err(ShardError::Expired | ShardError::Foreign | ShardError::Off) => {
+                    self.cursor.set(shard, Position::default());
+                    self.shards.remove(&shard);
+                    if !std::mem::replace(&mut has_loss, true) {
+                        let next = self.live_sequence.saturating_add(1);
+                        self.push(FeedItem::Lagged { next }, false);
+                    }
+                },
+            }
+        }
+    }
+
+    fn push_entry(&mut self, shard: ShardId, entry: &Entry) {
+        self.cursor.set(shard, entry.id.log.at(entry.id.offset));
+        // A client that resumes by the number alone must not skip a live event.
+        self.sent_sequence = self.sent_sequence.saturating_add(1).min(self.live_sequence);
+        let Some(event) = Event::from_record(&entry.record, self.sent_sequence) else {
+            return;
+        };
+
+        if matches!(event.change, Change::Presence { .. } | Change::Deleted) {
+            if self.replayed_presence.len() >= REPLAYED_CLIENTS_MAX {
+                self.replayed_presence.pop_first();
+            }
+            self.replayed_presence
+                .insert(event.client.clone(), event.at.0);
+        }
+        self.push(FeedItem::Event(event), true);
+    }
+
+    fn push(&mut self, item: FeedItem, is_replayed: bool) {
+        let id = if self
+            .cursor
+            .positions()
+            .any(|(_, position)| position.is_known())
+        {
+            format!("{}.{}.{}", self.live_sequence, self.run, self.cursor)
+        } else {
+            self.live_sequence.to_string()
+        };
+        self.ready.push_back(Frame {
+            id,
+            item,
+            is_replayed,
+        });
+    }
+}

@@ -1,0 +1,38 @@
+//! Record IDs.
+
+use std::fmt;
+
+use umbel_core::changes;
+
+/// Marks the number of a record from the change log.
+const LOGGED: u64 = 1 << 63;
+
+/// Identifies a record across redeliveries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RecordId {
+    /// Random value, chosen at each node start or by a shard's change log.
+    pub(crate) run: u64,
+    /// Increases within a run.
+    pub(crate) number: u64,
+}
+
+impl RecordId {
+    pub(crate) const fn is_logged(self) -> bool {
+        self.number & LOGGED != 0
+    }
+}
+
+impl From<changes::RecordId> for RecordId {
+    fn from(id: changes::RecordId) -> Self {
+        Self {
+            run: id.log.0,
+            number: id.offset | LOGGED,
+        }
+    }
+}
+
+impl fmt::Display for RecordId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}-{}", self.run, self.number & !LOGGED)
+    }
+}

@@ -1,0 +1,69 @@
+//! Takes messages from the change log, which repeats them on the next owner until they are delivered.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use tokio::time::sleep;
+use umbel_core::{changes, ids::Name, message::Message};
+
+use super::Sinks;
+use crate::{queue::receipt::wait_for_all, record::put_message, stats::LossReason};
+
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+impl Sinks {
+    /// Returns the sinks that select a topic.
+    pub fn matching(&self, topic: &str) -> Vec<Name> {
+        if !self.has_topics.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let all = self.all.read();
+        let matching = all
+            .iter()
+            .filter(|(_, running)| running.sink.accepts_topic(topic));
+        matching.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Retries until the spool has the messages, or the sink is deleted.
+    pub async fn push_logged(&self, sink: &Name, messages: &[(changes::RecordId, Message)]) {
+        let Ok(queue) = self.queue(sink) else { return };
+        let receipts = messages
+            .iter()
+            .map(|(id, message)| queue.push(|out| put_message(out, (*id).into(), message)))
+            .collect();
+
+        let mut written = wait_for_all(receipts);
+        while let Err(retry) = written.await
+            && self
+                .queue(sink)
+                .is_ok_and(|current| Arc::ptr_eq(&current, &queue))
+        {
+            sleep(RETRY_DELAY).await;
+            written = retry.start();
+        }
+    }
+
+    /// Returns a check for whether all current records have left the spools of these sinks.
+    pub fn delivery_check(&self, sinks: &[Name]) -> impl Fn() -> bool + Send + Sync + use<> {
+        let queues = sinks.iter().filter_map(|sink| self.queue(sink).ok());
+        let ends: Vec<_> = queues
+            .map(|queue| (Arc::downgrade(&queue), queue.spooled.lock().end))
+            .collect();
+        move || {
+            ends.iter().all(|(queue, end)| {
+                queue
+                    .upgrade()
+                    .is_none_or(|queue| queue.spooled.lock().start >= *end)
+            })
+        }
+    }
+
+    /// Counts messages that left the change log before they reached the spool.
+    pub fn record_log_loss(&self, sink: &Name, messages: u64) {
+        if let Ok(queue) = self.queue(sink) {
+            queue.stats.lost(LossReason::ChangeLogFull, messages);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The change log on a real node.
+
+use std::{fs, process::Command};
+
+use serde_json::json;
+use umbel_tests::{BackgroundProcess, Events, Node, Receiver, eventually, outcome, umbel};
+
+fn ctl(node: &Node, arguments: &[&str]) -> String {
+    let server = format!("http://{}", node.at.http);
+    let done = umbel(&[&["ctl", "--server", &server], arguments].concat());
+    assert_eq!(done.code, Some(0), "{done:?}");
+    done.out
+}
+
+fn set(node: &Node, device: &str, level: u8) {
+    let desired = json!({ "level": level }).to_string();
+    ctl(node, &["shadow", "set", device, "--desired", &desired]);
+}
+
+#[test]
+fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool() {
+    let mut node = Node::start();
+    // The first request hangs, so no record is delivered before the kill.
+    let hook = Receiver::start(|_, earlier| (earlier > 0).then_some((200, "")));
+    let topics = ["$aws/things/+/shadow/update/documents"];
+    let sink = json!({"spec": {"type": "webhook", "url": hook.url("/"), "topics": topics}});
+    let headers = [("content-type", "application/json")];
+    node.http(
+        "PUT",
+        "/api/v1/sinks/mirror",
+        &headers,
+        sink.to_string().as_bytes(),
+    );
+    eventually("the sink runs", || {
+        (node.get("/api/v1/sinks/mirror")["status"]["state"] == "ok").then_some(())
+    });
+
+    let mut events = Events::open(node.at.http, &[]);
+    set(&node, "lamp", 1);
+    let (last_id, _) = events.next_for_device("lamp");
+    set(&node, "lamp", 2);
+    hook.wait_for("/", 1);
+    node.kill();
+    fs::remove_dir_all(node.folder().join("data/state/spool")).unwrap();
+    node.restart();
+
+    let requests = hook.wait_for("/", 3);
+    assert_eq!(requests[0].json()["id"], requests[1].json()["id"]);
+    assert_eq!(
+        requests[2].json()["data"]["payload"]["current"]["version"],
+        2
+    );
+    let mut events = Events::open(node.at.http, &[("last-event-id", &last_id)]);
+    assert!(events.next_for_device("lamp").1.contains(r#""version":2"#));
+    assert!(ctl(&node, &["changes"]).contains("$classic version 2"));
+    assert!(ctl(&node, &["shadow", "export"]).contains(r#""desired":{"level":2}"#));
+}
+
+#[test]
+#[ignore = "system: needs Python"]
+fn the_example_of_the_manual_mirrors_all_shadows_into_sqlite() {
+    const QUERY: &str = "import sqlite3; \
+        print(sqlite3.connect('shadows.db').execute('SELECT device, version FROM shadows ORDER BY 1').fetchall())";
+    let (_, example) = include_str!("../../docs/changes.md")
+        .split_once("```python\n")
+        .unwrap();
+    let (example, _) = example.split_once("```").unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let python = |code: &str| {
+        let mut command = Command::new("python3");
+        command.args(["-c", code]).current_dir(folder.path());
+        command
+    };
+    let start = |node: &Node| {
+        BackgroundProcess::start(python(example).arg(format!("http://{}", node.at.http)))
+    };
+    let wait_for = |rows: &str| {
+        eventually(rows, || {
+            (outcome(&mut python(QUERY), "").out.trim() == rows).then_some(())
+        });
+    };
+
+    let node = Node::start();
+    set(&node, "a", 1);
+    set(&node, "b", 1);
+    let mirror = start(&node);
+    wait_for("[('a', 1), ('b', 1)]");
+    set(&node, "a", 2);
+    ctl(&node, &["shadow", "delete", "b"]);
+    wait_for("[('a', 2)]");
+    drop((mirror, node));
+
+    // Another cluster rejects the saved cursor, as a restored one does.
+    let node = Node::start();
+    set(&node, "c", 1);
+    let _mirror = start(&node);
+    wait_for("[('c', 1)]");
+}
