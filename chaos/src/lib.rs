@@ -6,4 +6,5 @@
 
 pub mod crash_points;
 pub mod history;
+pub mod mirror;
 pub mod oracle;

@@ -12,6 +12,7 @@ mod crash_points;
 mod data;
 mod downtime;
 mod drive;
+mod follower;
 mod load;
 mod maintenance;
 mod namespace;
@@ -35,6 +36,7 @@ use self::{
     data::{DataLoad, Finding},
     downtime::FaultRecord,
     drive::FaultInjector,
+    follower::FollowerTask,
     load::Load,
     nodes::Nodes,
     plan::Plan,
@@ -139,6 +141,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     } else {
         None
     };
+    let follower = FollowerTask::start(nodes.sites.clone());
     let mut drive = FaultInjector::new(nodes, Arc::clone(&history), &options);
     let injected = Box::pin(inject_all(&mut drive, &steps, data.as_ref())).await;
     let mut stopped = injected.err().map(|error| format!("{error:#}"));
@@ -157,11 +160,14 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
         Some(data) => data.verify(&drive.nodes, &drive.happened).await,
         None => Vec::new(),
     };
+    let mut breaches = follower
+        .verify(Duration::from_secs(options.heals_within))
+        .await?;
     drive.nodes.kill_all()?;
     let died = drive.report_crash_points();
     let is_void = !died && options.faults.contains(&Kind::CrashPoint);
     let void = is_void.then(|| "no node died at a point: does the program have them?".to_owned());
-    let mut breaches = downtime::moved(&drive.happened);
+    breaches.extend(downtime::moved(&drive.happened));
     if let Some(steady) = &steady {
         breaches.extend(steady.violations(&drive.happened)?);
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use clap::Args;
+use clap::{Args, builder::BoolishValueParser};
 use rumqttc::mqttbytes::{QoS, v4::Packet};
 use serde::Serialize;
 use tokio::{
@@ -42,6 +42,9 @@ pub(crate) struct WriteArgs {
     /// Cluster sizes to measure, one after another.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3])]
     nodes: Vec<usize>,
+    /// Settings of the change log to measure for each size: on, off, or on,off.
+    #[arg(long, value_delimiter = ',', default_value = "on", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    change_log: Vec<bool>,
     /// Number of shards.
     #[arg(long, default_value_t = 64)]
     shards: u16,
@@ -67,6 +70,8 @@ pub(crate) struct WriteArgs {
 #[derive(Serialize)]
 struct WriteResult {
     nodes: usize,
+    #[serde(flatten)]
+    setup: Setup,
     offered: Option<u32>,
     updates_per_second: f64,
     rejected: u64,
@@ -75,13 +80,20 @@ struct WriteResult {
     syncs_per_second_and_node: f64,
 }
 
+#[derive(Clone, Copy, Serialize)]
+struct Setup {
+    change_log: bool,
+    /// Includes one SUBSCRIBE for each device.
+    connects_per_second: f64,
+}
+
 /// Measures and prints the table.
 pub(super) async fn run(args: WriteArgs) -> Result<()> {
     limits::check(args.devices, args.devices)?;
     let (folder, before) = (WorkDir::new(&args.common)?, load_average()?);
     let mut parts = Vec::new();
     println!(
-        "{:<6} {:>9} {:>10} {:>9} {:>9} {:>9} {:>14} {:>13} {:>9}",
+        "{:<6} {:>9} {:>10} {:>9} {:>9} {:>9} {:>14} {:>13} {:>9} {:>4} {:>11}",
         "nodes",
         "offered",
         "updates/s",
@@ -90,24 +102,42 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
         "max ms",
         "µs CPU/update",
         "syncs/s,node",
-        "rejected"
+        "rejected",
+        "log",
+        "connects/s"
     );
-    for count in args.nodes.iter().copied() {
-        let nodes = Nodes::start(&Plan {
+    let runs = args
+        .nodes
+        .iter()
+        .flat_map(|count| args.change_log.iter().map(|is_on| (*count, *is_on)));
+    for (run, (count, change_log)) in runs.enumerate() {
+        let plan = Plan {
             umbel: &args.common.umbel,
-            folder: &folder.subdir(&format!("nodes-{count}"))?,
+            folder: &folder.subdir(&format!("run-{run}-nodes-{count}"))?,
             nodes: count,
             gateways: 0,
             shards: args.shards,
             huge_pages: false,
-        })
-        .await?;
+        };
+        let settings = if change_log {
+            ""
+        } else {
+            "[changes]\nenabled = false\n"
+        };
+        let nodes = Nodes::start_with(&plan, settings).await?;
+
+        let began = Instant::now();
         let mut devices = connect(&nodes, args.devices).await?;
+        let setup = Setup {
+            change_log,
+            connects_per_second: args.devices as f64 / began.elapsed().as_secs_f64(),
+        };
+
         let warm = Workload::new(&args, None, args.warm_seconds);
         devices = warm.run(devices).await?;
         for offered in [None, Some(args.rate)] {
             let part;
-            (devices, part) = measure(&nodes, devices, &args, offered).await?;
+            (devices, part) = measure(&nodes, devices, &args, setup, offered).await?;
             print(&part);
             parts.push(part);
         }
@@ -119,7 +149,7 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
 
 fn print(part: &WriteResult) {
     println!(
-        "{:<6} {:>9} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>14.0} {:>13.0} {:>9}",
+        "{:<6} {:>9} {:>10.0} {:>9.1} {:>9.1} {:>9.1} {:>14.0} {:>13.0} {:>9} {:>4} {:>11.0}",
         part.nodes,
         part.offered
             .map_or_else(|| "flat out".to_owned(), |rate| rate.to_string()),
@@ -130,6 +160,8 @@ fn print(part: &WriteResult) {
         part.cpu_micros_per_update,
         part.syncs_per_second_and_node,
         part.rejected,
+        if part.setup.change_log { "on" } else { "off" },
+        part.setup.connects_per_second,
     );
 }
 
@@ -171,6 +203,7 @@ async fn measure(
     nodes: &Nodes,
     devices: Vec<Device>,
     args: &WriteArgs,
+    setup: Setup,
     offered: Option<u32>,
 ) -> Result<(Vec<Device>, WriteResult)> {
     let work = Workload::new(args, offered, args.seconds);
@@ -184,6 +217,7 @@ async fn measure(
     let updates = latency.count.max(1) as f64;
     let part = WriteResult {
         nodes: nodes.count(),
+        setup,
         offered,
         updates_per_second: latency.count as f64 / took,
         rejected: work.rejected.load(Ordering::Relaxed),

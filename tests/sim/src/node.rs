@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use parking_lot::Mutex;
-use umbel_actors::ports::{BoxFuture, Clock, Observer};
+use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::{Control, Shards, begin_boot, link::Transport, meta::MetaConfig};
 use umbel_core::{
     cluster::{Addresses, ClusterCa, ClusterId, Init, Profile, Roles, Secret},
@@ -21,6 +21,7 @@ use umbel_mqtt::{
 };
 
 use crate::{
+    clients::Clients,
     machine::{self, EPOCH, Process},
     network::{Endpoint, Network},
     settings::Settings,
@@ -42,7 +43,7 @@ pub(crate) async fn run(
     network: Arc<Mutex<Network>>,
     settings: Settings,
     peers: BTreeSet<NodeId>,
-    observer: Arc<dyn Observer>,
+    clients: Arc<Clients>,
 ) -> Result<()> {
     let (id, disk, is_founder) = (process.id, &process.disk, trace::now() == Duration::ZERO);
     let (clock, fatal) = (
@@ -103,7 +104,7 @@ pub(crate) async fn run(
             }
         }
     });
-    serve(&process, settings, shards, member, transport, observer).await
+    serve(&process, settings, shards, member, transport, clients).await
 }
 
 async fn serve(
@@ -112,7 +113,7 @@ async fn serve(
     shards: Arc<Shards>,
     member: Member,
     transport: Arc<dyn Transport>,
-    observer: Arc<dyn Observer>,
+    clients: Arc<Clients>,
 ) -> Result<()> {
     let clock = Arc::clone(process) as Arc<dyn Clock>;
     let engine = Engine::new(
@@ -123,7 +124,8 @@ async fn serve(
         &clock,
     )
     .await?;
-    engine.router.local().observe(observer);
+    engine.router.local().observe(Arc::clone(&clients) as _);
+    engine.router.local().attach_change_consumers(clients);
     let _handler = engine.serve().await?;
     let drainer = Drainer {
         meta: Arc::clone(&member.meta),

@@ -7,14 +7,19 @@ use anyhow::{Context as _, Result, ensure};
 use rand::{random_range, rng, seq::IteratorRandom as _};
 use serde_json::Value;
 use tokio::time::sleep;
+use umbel_actors::changes::FeedError;
 use umbel_core::{
+    changes::Cursor,
     cluster::Command,
     ids::{NodeId, ShardId},
     shadow::{Reply, Verb},
 };
 
 use crate::{
-    clients::call_shadow, faults, membership, scenario::have_replicas_converged, trace,
+    clients::{call_shadow, follower},
+    faults, membership,
+    scenario::have_replicas_converged,
+    trace,
     world::World,
 };
 
@@ -55,6 +60,7 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     world.kill(survivor);
     let old_version = call(world, "old", Verb::Update)?;
     let new_version = call(world, "new", Verb::Update)?;
+    let cursor = take_cursor(world)?;
     for node in &lost {
         membership::destroy(world, *node);
     }
@@ -66,7 +72,42 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     world.run_until("the repair is complete", TIMEOUT, |world| {
         world.schedule.is_empty() && membership::is_stable(world) && have_replicas_converged(world)
     })?;
-    check_versions(world, old_version, new_version)
+    check_versions(world, old_version, new_version)?;
+    check_cursor(world, cursor)
+}
+
+fn take_cursor(world: &mut World) -> Result<Cursor> {
+    let clients = Arc::clone(&world.clients);
+    world.run("the export succeeds", TIMEOUT, async move {
+        loop {
+            if let Some((_, cursor)) = follower::export(&clients).await {
+                return cursor;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    })
+}
+
+/// A repair has undone changes that a follower has seen. Five replicas lose nothing.
+fn check_cursor(world: &mut World, cursor: Cursor) -> Result<()> {
+    if world.settings.small_change_log {
+        return Ok(());
+    }
+    let clients = Arc::clone(&world.clients);
+    let is_valid = world.run("the change feed responds", TIMEOUT, async move {
+        loop {
+            match follower::read(&clients, cursor.clone()).await {
+                Some(Ok(page)) if page.unavailable.is_empty() => return true,
+                Some(Err(FeedError::Foreign)) => return false,
+                _ => sleep(RETRY_DELAY).await,
+            }
+        }
+    })?;
+    ensure!(
+        is_valid == (world.settings.replicas == 5),
+        "G14: after the repair, the validity of an old cursor is {is_valid}"
+    );
+    Ok(())
 }
 
 /// The arguments are the last versions that clients saw of the shadows `old` and `new`.

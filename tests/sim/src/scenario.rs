@@ -8,7 +8,8 @@ use umbel_chaos::oracle;
 use umbel_cluster::ShardStatus;
 
 use crate::{
-    clients, faults, membership,
+    clients::{self, follower::Follower},
+    faults, membership,
     settings::{GRACE, Settings},
     trace::{self, Report},
     world::World,
@@ -47,6 +48,9 @@ fn play(world: &mut World) -> Result<()> {
         RECOVERY_TIMEOUT,
         clients::start(Arc::clone(&clients), world.settings),
     )?;
+
+    let follower = Follower::run(Arc::clone(&clients), world.settings.small_change_log);
+    let follower = world.outside.spawn(follower);
 
     faults::plan(&mut world.schedule, FAULT_PHASE);
     membership::change(world)?;
@@ -93,6 +97,11 @@ fn play(world: &mut World) -> Result<()> {
         trace::count(format_args!("checked: {what}"), count);
     }
     verdict.violations.iter().for_each(trace::violation);
+    let clients = Arc::clone(&world.clients);
+    world.run("the follower has caught up", RECOVERY_TIMEOUT, async move {
+        follower.await?.verify(&clients).await;
+        anyhow::Ok(())
+    })??;
     world.run_until(
         "all replicas have caught up",
         RECOVERY_TIMEOUT,

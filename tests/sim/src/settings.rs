@@ -23,6 +23,7 @@ pub(crate) struct Settings {
     pub(crate) step: Duration,
     /// Floods fill the queues of devices, and bursts exceed the limits of owners.
     pub(crate) overload: bool,
+    pub(crate) small_change_log: bool,
     tiny_queues: bool,
     frequent_snapshots: bool,
     short_lived_actors: bool,
@@ -46,6 +47,7 @@ impl Settings {
             shards: random_range(1..=3),
             step: Duration::from_millis(if choose("short steps", 0.1) { 2 } else { 10 }),
             overload: choose("overload", 0.3),
+            small_change_log: choose("small change log", 0.25),
             tiny_queues: choose("tiny queues", 0.25),
             frequent_snapshots: choose("frequent snapshots", 0.5),
             short_lived_actors: choose("short-lived actors", 0.3),
@@ -69,6 +71,11 @@ impl Settings {
     pub(crate) fn engine(self) -> EngineConfig {
         let mut config = EngineConfig::default();
         config.fleet.rules.grace = GRACE;
+        // No clock jump may expire a cursor.
+        config.fleet.changes.keep = Duration::MAX;
+        if self.small_change_log {
+            config.fleet.changes.bytes_max = 24 << 10;
+        }
         // Chosen at each start, so that the setting changes and the nodes disagree.
         if random_bool(0.6) {
             let patterns = ["ordered/{client}/#", "flood/{client}/#"];

@@ -65,7 +65,7 @@ impl World {
             Arc::clone(&self.network),
             self.settings,
             peers,
-            Arc::clone(&self.clients) as _,
+            Arc::clone(&self.clients),
         );
         machine
             .process

@@ -4,6 +4,7 @@ mod clean_sessions;
 mod connection;
 mod devices;
 mod exactly_once;
+pub(crate) mod follower;
 mod managed;
 mod mqtt311;
 mod presence;
@@ -41,6 +42,7 @@ const ROAMING_DEVICES: [&str; 3] = ["device-x", "device-y", "device-z"];
 pub(crate) struct Clients {
     pub(crate) processes: Mutex<BTreeMap<NodeId, Arc<Process>>>,
     pub(crate) history: History,
+    sink: Mutex<follower::Sink>,
     /// The client ID and the socket of each CONNECT that timed out.
     unanswered: Mutex<Vec<(String, socket::ClosedAt)>>,
     /// Set after the last fault. Each client then completes one more operation.
