@@ -24,7 +24,7 @@ use umbel_services::{
     artifacts::Files,
     backup::{PassphraseFile, format::Manifest},
 };
-use umbel_storage::{Ledger, Write, snapshot};
+use umbel_storage::{Ledger, Table, Write, snapshot};
 
 use super::{
     archive::Archive,
@@ -303,7 +303,10 @@ async fn load(
             let mut input: BufReader<&mut File> = BufReader::new(&mut spool);
             let input: &mut dyn Read = &mut input;
             let read = snapshot::read_rows(input, shard, |table, key, value| {
-                if !(is_held && unfinished::is_queued_action(table, key, value)) {
+                // A new change log invalidates all cursors, and repeats no message to sinks and rules.
+                if table != Table::Change
+                    && !(is_held && unfinished::is_queued_action(table, key, value))
+                {
                     each(match media_node {
                         Some(node) => relocate_media((table, key, value), node, &mut media),
                         None => Write::put(table, key, value.to_vec()),
