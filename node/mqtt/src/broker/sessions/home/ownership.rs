@@ -113,7 +113,9 @@ impl Sessions {
         if is_taken_up {
             self.end_orphans_of(shard).await;
             let sessions = Arc::clone(&self);
-            drop(umbel_storage::spawn_blocking(move || sessions.adopt_sessions(shard)).await);
+            self.homes
+                .scan(move || sessions.adopt_sessions(shard))
+                .await;
             return;
         }
         // The next check retries if this node still owns the shard.
@@ -146,9 +148,7 @@ impl Sessions {
 
     async fn recover_in(self: &Arc<Self>, shard: ShardId, term: Term) -> Option<Recovered> {
         let sessions = Arc::clone(self);
-        let queues = umbel_storage::spawn_blocking(move || sessions.read_queues(shard))
-            .await
-            .ok()?;
+        let queues = self.homes.scan(move || sessions.read_queues(shard)).await?;
         if !queues.is_whole {
             return None; // An incomplete scan could lead to a reused sequence number.
         }
@@ -168,13 +168,12 @@ impl Sessions {
             Err(_) => return None,
         }
         let sessions = Arc::clone(self);
-        umbel_storage::spawn_blocking(move || {
+        let load = move || {
             let mut found = Recovered::default();
             sessions.recover_shard(shard, term, queues, &mut found);
             found
-        })
-        .await
-        .ok()
+        };
+        self.homes.scan(load).await
     }
 
     /// Ends the shard's recovered sessions that the fleet does not know, once the fleet has

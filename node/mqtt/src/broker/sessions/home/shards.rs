@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use umbel_core::ids::{ClientId, ShardId, Term};
 
 use crate::broker::{
@@ -15,6 +16,9 @@ use crate::broker::{
 
 /// Bits of a sequence number below its generation.
 pub(super) const GENERATION_SHIFT: u32 = 32;
+/// Threads that load shards at once. A failover brings many shards, and a thread for each would take
+/// the CPU from the connections.
+const SCANS_MAX: usize = 2;
 
 /// The load state of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +49,7 @@ pub(crate) struct DurableSessions {
     shards: Box<[Mutex<Shard>]>,
     /// Serializes the loads and unloads of a shard across terms.
     taking_up: Box<[tokio::sync::Mutex<()>]>,
+    scans: Semaphore,
 }
 
 impl DurableSessions {
@@ -54,6 +59,7 @@ impl DurableSessions {
             following: AtomicBool::new(false),
             shards: (0..shards).map(|_| Mutex::default()).collect(),
             taking_up: (0..shards).map(|_| tokio::sync::Mutex::default()).collect(),
+            scans: Semaphore::new(SCANS_MAX),
         }
     }
 
@@ -119,6 +125,15 @@ impl DurableSessions {
     ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         let turn = self.taking_up.get(usize::from(shard.0))?;
         Some(turn.lock().await)
+    }
+
+    /// Runs a scan of a shard on a blocking thread. Returns `None` if it panics.
+    pub(super) async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let _permit = self.scans.acquire().await;
+        umbel_storage::spawn_blocking(work).await.ok()
     }
 
     /// Returns the first sequence number for a new session.
