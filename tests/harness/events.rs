@@ -14,7 +14,16 @@ impl Events {
     /// Opens the stream with extra headers and waits until it is subscribed, so that no later event
     /// is missed.
     pub fn open(server: SocketAddr, headers: &[(&str, &str)]) -> Self {
-        let mut events = Self(http::stream(server, "/api/v1/events", headers).unwrap());
+        Self::open_path(server, "/api/v1/events", headers)
+    }
+
+    /// Opens a stream that replays missed changes from the change log.
+    pub fn resumable(server: SocketAddr, headers: &[(&str, &str)]) -> Self {
+        Self::open_path(server, "/api/v1/events?resume=true", headers)
+    }
+
+    fn open_path(server: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Self {
+        let mut events = Self(http::stream(server, path, headers).unwrap());
         let status = events.line();
         assert!(status.contains(" 200 "), "{status}");
         while !events.line().starts_with(": umbel") {}

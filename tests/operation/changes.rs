@@ -35,7 +35,7 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
         (node.get("/api/v1/sinks/mirror")["status"]["state"] == "ok").then_some(())
     });
 
-    let mut events = Events::open(node.at.http, &[]);
+    let mut events = Events::resumable(node.at.http, &[]);
     set(&node, "lamp", 1);
     let (last_id, _) = events.next_for_device("lamp");
     set(&node, "lamp", 2);
@@ -50,10 +50,28 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
         requests[2].json()["data"]["payload"]["current"]["version"],
         2
     );
-    let mut events = Events::open(node.at.http, &[("last-event-id", &last_id)]);
+    let mut events = Events::resumable(node.at.http, &[("last-event-id", &last_id)]);
     assert!(events.next_for_device("lamp").1.contains(r#""version":2"#));
     assert!(ctl(&node, &["changes"]).contains("$classic version 2"));
     assert!(ctl(&node, &["shadow", "export"]).contains(r#""desired":{"level":2}"#));
+}
+
+#[test]
+fn a_numeric_event_id_resumes_after_a_clean_restart() {
+    let mut node = Node::start();
+    let (last_id, _) = {
+        let mut events = Events::open(node.at.http, &[]);
+        set(&node, "lamp", 1);
+        events.next_for_device("lamp")
+    };
+    set(&node, "lamp", 2);
+    assert_eq!(node.terminate(), Some(0));
+    node.restart();
+
+    let mut events = Events::open(node.at.http, &[("last-event-id", &last_id)]);
+    let (id, data) = events.next_for_device("lamp");
+    assert!(data.contains(r#""version":2"#), "{data}");
+    assert!(id.parse::<u64>().unwrap() > last_id.parse::<u64>().unwrap());
 }
 
 #[test]

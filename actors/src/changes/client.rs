@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
+use futures_util::future::join_all;
 use metrics::counter;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -150,9 +151,16 @@ impl ChangeLog {
         scope: &ReadScope,
         limit: usize,
     ) -> ByShard<ShardPage> {
-        // A random order keeps a busy shard from starving the others.
-        let order = RandomState::new();
-        shards.sort_by_cached_key(|shard| order.hash_one(shard));
+        // A random order keeps a busy shard from starving the others. Unread shards come last,
+        // because their positions cannot expire.
+        let random = RandomState::new();
+        let order = |shard: ShardId| {
+            (
+                cursor.get(shard) == Position::OLDEST,
+                random.hash_one(shard),
+            )
+        };
+        shards.sort_by_cached_key(|shard| order(*shard));
         let total = shards.len();
 
         let request = |shards: Vec<ShardId>| ReadChanges {
@@ -164,12 +172,26 @@ impl ChangeLog {
             scope: scope.clone(),
         };
         let mut pages = self.gather(shards, request).await;
-        pages.sort_by_cached_key(|(shard, _)| order.hash_one(shard));
+        pages.sort_by_cached_key(|(shard, _)| order(*shard));
         pages
     }
 
-    /// Returns one result for each shard.
+    /// Returns one result for each shard. An owner's rejection affects only its own shards.
     async fn gather<T, R: WireRequest<Reply = ByShard<T>>>(
+        &self,
+        shards: Vec<ShardId>,
+        request: impl Fn(Vec<ShardId>) -> R + Sync,
+    ) -> ByShard<T> {
+        let mut ownerless = Vec::new();
+        let owners = self.0.0.by_owner(&shards, &mut ownerless);
+        let mut calls = vec![self.gather_group(ownerless, &request)];
+        for group in owners.into_values() {
+            calls.push(self.gather_group(group, &request));
+        }
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    async fn gather_group<T, R: WireRequest<Reply = ByShard<T>>>(
         &self,
         shards: Vec<ShardId>,
         request: impl Fn(Vec<ShardId>) -> R + Sync,
@@ -185,7 +207,7 @@ impl ChangeLog {
     pub async fn export(&self) -> Result<ShadowExport, FeedError> {
         Ok(ShadowExport {
             cursor: self.cursor(Start::Now).await?,
-            router: self.0.clone(),
+            log: self.clone(),
             shards: self.shards(),
             after: None,
         })
@@ -209,9 +231,9 @@ impl ChangePage {
 
 /// A scan of all shadows.
 pub struct ShadowExport {
-    /// Taken before the scan, so the feed has every change that the scan misses.
+    /// Each position is taken just before its shard's scan, so the feed has every change that the scan misses.
     pub cursor: Cursor,
-    router: FleetRouter,
+    log: ChangeLog,
     /// A stack of the unfinished shards.
     shards: Vec<ShardId>,
     after: Option<Vec<u8>>,
@@ -226,12 +248,24 @@ impl ShadowExport {
         let Some(&shard) = self.shards.last() else {
             return Ok(None);
         };
+        if self.after.is_none() {
+            let request = |shards| GetPositions {
+                shards,
+                start: Start::Now,
+            };
+            let mut heads = self.log.gather(vec![shard], request).await;
+            // After a failure, the position from the start of the export is still correct.
+            if let Some((_, Ok(head))) = heads.pop() {
+                self.cursor.set(shard, head);
+            }
+        }
+
         let request = ExportShadows {
             shard,
             after: self.after.clone(),
             scope: scope.clone(),
         };
-        let page = self.router.0.call_with(request, FailoverWait::Long).await?;
+        let page = self.log.0.0.call_with(request, FailoverWait::Long).await?;
 
         self.after = page.next;
         if self.after.is_none() {

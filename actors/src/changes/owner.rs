@@ -52,7 +52,7 @@ pub(super) async fn position(
     tail.stored_identity = Some(tail.identity);
     Ok(match start {
         Start::Now => tail.head(),
-        Start::Oldest => tail.identity.id.at(tail.trimmed),
+        Start::Oldest => Position::OLDEST,
     })
 }
 
@@ -83,6 +83,12 @@ impl PageReader<'_> {
         let tail = shard.tail(term)?;
         let log = tail.identity.id;
         let end = tail.next;
+        let is_oldest = from == Position::OLDEST;
+        let from = if is_oldest {
+            log.at(tail.trimmed)
+        } else {
+            from
+        };
         if !tail.is_on(&shard) {
             return Err(ShardError::Off);
         }
@@ -116,7 +122,16 @@ impl PageReader<'_> {
         }
 
         shard.ensure_owned(term)?;
-        if shard.tail(term)?.trimmed > from.offset {
+        let is_expired = shard.tail(term)?.trimmed > from.offset;
+        let is_unread = page.has_more && page.next == from;
+        if is_oldest && (is_expired || is_unread) {
+            return Ok(ShardPage {
+                entries: Vec::new(),
+                next: Position::OLDEST,
+                has_more: true,
+            });
+        }
+        if is_expired {
             return Err(ShardError::Expired);
         }
         Ok(page)

@@ -1,3 +1,5 @@
+mod readers;
+
 use std::{
     sync::{
         Arc,
@@ -397,6 +399,7 @@ fn records_and_requests_keep_their_bytes() {
         at,
         client: client("d"),
         device_created_at: Some(at),
+        device_revision: 7,
         author: Author::new(AuthorKind::User, "a"),
         change: Change::Shadow {
             kind: ShadowKind::Classic,
@@ -406,7 +409,7 @@ fn records_and_requests_keep_their_bytes() {
     };
     assert_eq!(
         hex(&record),
-        concat!("0501640105010161", "0000000000", "01010001730174017000")
+        concat!("050164010507010161", "0000000000", "01010001730174017000")
     );
     assert_eq!(rows::consumer_key(&consumer()).unwrap(), b"c\x01\x00\x01s");
 

@@ -1,7 +1,9 @@
 //! Builds the records that a decision adds to the change log.
 
+use std::sync::atomic::Ordering;
+
 use umbel_core::{
-    changes::{Author, Change, ChangeRecord, LoggedMessage, is_change_message},
+    changes::{Author, Change, ChangeRecord, Consumer, LoggedMessage, is_change_message},
     device::{self, DeviceRecord, Effect, Kind, RecordChange},
     message::Message,
 };
@@ -50,6 +52,7 @@ impl CommandContext<'_> {
             at,
             client: self.slot.id().clone(),
             device_created_at: device.map(|device| device.created_at),
+            device_revision: device.map_or(0, |device| device.revision),
             author: author.clone(),
             change,
             messages: std::mem::take(&mut messages),
@@ -59,7 +62,13 @@ impl CommandContext<'_> {
 
     /// Returns `None` unless the message announces a change and a sink or a rule selects it.
     pub(super) fn divert_to_log(&self, message: &mut Message) -> Option<LoggedMessage> {
-        let consumers = self.shard.common.change_consumers.get()?;
+        let common = &self.shard.common;
+        let Some(consumers) = common.change_consumers.get() else {
+            // Any rule may match once the rules are loaded. Sinks already get the live message.
+            let is_starting = common.expects_change_consumers.load(Ordering::Acquire);
+            return (is_starting && is_change_message(message))
+                .then(|| LoggedMessage::new(message, vec![Consumer::Rules]));
+        };
         message.is_logged = is_change_message(message);
         let matching = message
             .is_logged

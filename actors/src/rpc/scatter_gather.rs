@@ -77,7 +77,7 @@ impl Inner {
         })
     }
 
-    fn by_owner(
+    pub(crate) fn by_owner(
         &self,
         shards: &[ShardId],
         nowhere: &mut Vec<ShardId>,

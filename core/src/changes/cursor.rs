@@ -35,6 +35,9 @@ pub struct Position {
 }
 
 impl Position {
+    /// The start of the log at the first read, so retention cannot expire it.
+    pub const OLDEST: Self = Self { tag: 0, offset: 1 };
+
     pub const fn is_known(self) -> bool {
         self.tag != 0
     }

@@ -24,6 +24,8 @@ pub struct ChangeRecord {
     pub client: ClientId,
     /// Distinguishes devices that have used one ID. `None` for an app, or a shadow without a device.
     pub device_created_at: Option<Timestamp>,
+    /// An edit can move a device between scopes. Only this revision shows its scope at the commit.
+    pub device_revision: u64,
     pub author: Author,
     pub change: Change,
     /// Only the messages that a sink or a rule has selected.
@@ -120,11 +122,23 @@ impl Change {
     }
 }
 
-/// A reader whose position the shard stores.
+/// A recipient of logged messages.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Consumer {
     Sink(Name),
     Rule(Name),
+    /// All rules.
+    Rules,
+}
+
+impl Consumer {
+    /// Returns the consumer whose position the shard stores. Rules share one, to keep their order.
+    pub const fn reader(&self) -> &Self {
+        match self {
+            Self::Sink(_) => self,
+            Self::Rule(_) | Self::Rules => &Self::Rules,
+        }
+    }
 }
 
 /// An MQTT message that announces a change, and the consumers that must get it.
@@ -137,6 +151,9 @@ pub struct LoggedMessage {
 }
 
 impl LoggedMessage {
+    /// The least distance between the offsets of two messages. Every stored message is longer.
+    pub const SPACING: u64 = 48;
+
     pub fn new(message: &Message, consumers: Vec<Consumer>) -> Self {
         Self {
             consumers,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Change, ChangeRecord, Registration};
 use crate::{
     access::AccessScope,
-    device::{DeviceRecord, Kind},
+    device::{Attributes, DeviceRecord, Kind},
     ids::ClientId,
     query::QueryableDevice,
 };
@@ -35,36 +35,55 @@ impl ReadScope {
     }
 
     /// Returns the record as the reader may see it. `current` is the device that has its ID now.
+    ///
+    /// The device must be in the scope now and at the commit. A later edit therefore hides a change of
+    /// a shadow or of presence. The reader gets that edit, and fetches the device again.
     pub fn view(
         &self,
         mut record: ChangeRecord,
         current: Option<&DeviceRecord>,
     ) -> Option<ChangeRecord> {
-        let current = current.filter(|device| Some(device.created_at) == record.device_created_at);
-        let is_covered = |scope| covers(scope, &record.client, current);
-        let was_covered = |registration: &Registration| {
-            let device = record.device_created_at.map(|at| DeviceRecord {
+        let device = current.filter(|device| Some(device.created_at) == record.device_created_at);
+        let unedited = device.filter(|device| device.revision == record.device_revision);
+        let client = &record.client;
+        let created_at = record.device_created_at;
+        let was_covered = |scope: &AccessScope, registration: &Registration| {
+            let device = created_at.map(|at| DeviceRecord {
                 listed: registration.is_listed,
                 attributes: registration.attributes.clone(),
                 ..DeviceRecord::new(Kind::Device, at)
             });
-            covers(&self.devices, &record.client, device.as_ref())
+            covers(scope, client, device.as_ref())
         };
+        // A reader of all shadows misses none of their changes, and needs no notice for them.
+        let shadows = if self.shadows == AccessScope::Everything {
+            &self.devices
+        } else {
+            &self.shadows
+        };
+        let scopes = [&self.devices, shadows];
 
-        let is_visible = match &record.change {
-            Change::Shadow { .. } => is_covered(&self.shadows),
-            Change::Deleted { previous } => was_covered(previous),
+        let is_visible = match &mut record.change {
+            Change::Shadow { .. } => covers(&self.shadows, client, unedited),
+            Change::Presence { .. } | Change::LeftScope => covers(&self.devices, client, unedited),
+            Change::Deleted { previous } => scopes.iter().any(|scope| was_covered(scope, previous)),
             Change::Attributes {
-                current,
-                previous: Some(previous),
-                ..
-            } if !is_covered(&self.devices) => {
-                let has_left = was_covered(previous) && !was_covered(current);
-                record.change = Change::LeftScope;
-                has_left
-            },
-            Change::Presence { .. } | Change::Attributes { .. } | Change::LeftScope => {
-                is_covered(&self.devices)
+                current, previous, ..
+            } => {
+                let [shows_device, shows_shadows] = scopes
+                    .map(|scope| was_covered(scope, current) && covers(scope, client, device));
+                let has_left = previous.take().is_some_and(|previous| {
+                    scopes
+                        .iter()
+                        .any(|scope| was_covered(scope, &previous) && !was_covered(scope, current))
+                });
+                if !shows_device {
+                    current.attributes = Attributes::default();
+                    if has_left {
+                        record.change = Change::LeftScope;
+                    }
+                }
+                shows_device || shows_shadows || has_left
             },
         };
         record.messages = Vec::new();

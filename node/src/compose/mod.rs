@@ -101,6 +101,7 @@ pub struct Node {
     engine: Engine,
     edges: NodeListeners,
     health: Arc<Health>,
+    services: Arc<Services>,
     /// Background tasks for users, policies, certificates, configurations, rollouts, alerts, sites
     /// and startup readiness.
     _tasks: Vec<TaskHandle>,
@@ -138,6 +139,7 @@ impl Node {
             health: health.probes(),
         };
         let services = Services::new(settings::services(config, cluster.nodes.me()), dependencies);
+        services.feed.load_recent(&config.node.data_dir).await;
         let user_settings = settings::users(config);
         let users = Arc::new(UserService::new(
             &user_settings,
@@ -177,6 +179,7 @@ impl Node {
             engine,
             edges,
             health,
+            services,
             _tasks: tasks,
             _bootstrap: bootstrap,
             _raft_runtime: raft_runtime,
@@ -221,6 +224,12 @@ impl Node {
                 .save_latest_values(SAVE_TIMEOUT.min(patience.saturating_sub(began.elapsed()) / 3))
         };
         save().await;
+        let limit = SAVE_TIMEOUT.min(patience.saturating_sub(began.elapsed()) / 3);
+        let save_events = Box::pin(self.services.feed.save_recent());
+        if tokio::time::timeout(limit, save_events).await.is_err() {
+            tracing::warn!("timed out saving recent events: event streams will report a gap");
+        }
+        drop(self.services);
         let left = patience.saturating_sub(began.elapsed());
         router
             .local()

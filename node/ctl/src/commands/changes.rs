@@ -1,6 +1,9 @@
 //! `umbel ctl changes`.
 
-use std::io::{IsTerminal as _, Write as _, stdout};
+use std::{
+    io::{IsTerminal as _, Write as _, stdout},
+    time::Duration,
+};
 
 use clap::Args;
 use serde_json::Value;
@@ -16,6 +19,7 @@ use super::{
 use crate::terminal::escape_output;
 
 const WAIT_SECONDS: u8 = 20;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Options of `umbel ctl changes`.
 #[derive(Clone, Debug, Args)]
@@ -37,17 +41,12 @@ pub(super) async fn run(
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let start = if args.follow { "now" } else { "oldest" };
-    let wait = if args.follow { WAIT_SECONDS } else { 0 };
-    let mut cursor = args.cursor.unwrap_or_else(|| start.to_owned());
+    let start = args.cursor.as_deref().unwrap_or(start);
+    // The first request does not wait, so that every retry has a real cursor.
+    let mut document = fetch(client, start, args.limit, 0).await?;
     loop {
-        let query = [
-            ("cursor", cursor),
-            ("limit", args.limit.to_string()),
-            ("wait", wait.to_string()),
-        ];
-        let document = client.document(&["api", "v1", "changes"], &query).await?;
         let page = Value::from(document.clone());
-        cursor = field(&page, "/cursor");
+        let cursor = field(&page, "/cursor");
 
         let unavailable: Vec<_> = items(&page, "unavailable_shards").map(text).collect();
         if !unavailable.is_empty() {
@@ -73,7 +72,50 @@ pub(super) async fn run(
                 return Ok(CommandOutput::default());
             }
         }
+        document = fetch_with_retries(client, &cursor, args.limit).await?;
     }
+}
+
+async fn fetch(client: &Client, cursor: &str, limit: u16, wait: u8) -> Result<Json, CommandError> {
+    let query = [
+        ("cursor", cursor.to_owned()),
+        ("limit", limit.to_string()),
+        ("wait", wait.to_string()),
+    ];
+    client.document(&["api", "v1", "changes"], &query).await
+}
+
+async fn fetch_with_retries(
+    client: &Client,
+    cursor: &str,
+    limit: u16,
+) -> Result<Json, CommandError> {
+    let mut is_reported = false;
+    loop {
+        let error = match fetch(client, cursor, limit, WAIT_SECONDS).await {
+            Ok(document) => return Ok(document),
+            Err(error) => error,
+        };
+        if !is_temporary(&error) {
+            crate::output::print_error(format_args!("the feed stopped at --cursor {cursor}"));
+            return Err(error);
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            crate::output::print_error(format_args!("{error}; retrying with --cursor {cursor}"));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+const fn is_temporary(error: &CommandError) -> bool {
+    matches!(
+        error,
+        CommandError::NoResponse { .. }
+            | CommandError::Refused {
+                status: 408 | 429 | 502..=504,
+                ..
+            }
+    )
 }
 
 /// `document` is the same page, with every digit of its numbers.
@@ -110,4 +152,23 @@ fn show(document: &Json, page: &Value, style: Style) -> String {
 
 fn field(value: &Value, pointer: &str) -> String {
     value.pointer(pointer).map(text).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_retries_a_restart_but_not_an_expired_cursor() {
+        let response = |status| CommandError::Refused {
+            status,
+            detail: String::new(),
+        };
+        let no_response = CommandError::NoResponse {
+            server: String::new(),
+            detail: String::new(),
+        };
+        assert!(is_temporary(&no_response) && is_temporary(&response(503)));
+        assert!(!is_temporary(&response(410)) && !is_temporary(&response(401)));
+    }
 }

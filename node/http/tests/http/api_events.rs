@@ -10,6 +10,8 @@ use crate::{
     support::{Api, call_streaming},
 };
 
+const RESUMABLE: &str = "/api/v1/events?resume=true";
+
 struct SseReader {
     body: BodyDataStream,
     text: String,
@@ -46,6 +48,16 @@ impl SseReader {
         }
     }
 
+    /// Skips the frames that only have an ID.
+    async fn event(&mut self) -> String {
+        loop {
+            let frame = self.frame().await;
+            if frame.contains("data: ") {
+                return frame;
+            }
+        }
+    }
+
     async fn assert_ends(mut self) {
         let next = timeout(Duration::from_secs(10), self.body.next()).await;
         assert!(next.expect("the stream ends in time").is_none());
@@ -57,12 +69,7 @@ fn id(index: u64) -> String {
     (NOW.millis() * 1000 + index).to_string()
 }
 
-/// Returns the sequence number in a frame's ID.
 fn id_of(frame: &str) -> &str {
-    full_id_of(frame).split('.').next().unwrap_or_default()
-}
-
-fn full_id_of(frame: &str) -> &str {
     frame
         .lines()
         .find_map(|line| line.strip_prefix("id: "))
@@ -111,7 +118,7 @@ async fn resume_from_an_evicted_id_reports_lag_and_continues() {
     let lagged = reader.frame().await;
     assert!(
         lagged.contains("event: lagged")
-            && lagged.contains(&format!(r#"data: {{"next":{},"replayed":false}}"#, id(5))),
+            && lagged.contains(&format!(r#"data: {{"next":{}}}"#, id(5))),
         "{lagged}"
     );
     // Resuming from this ID yields the next event, not another `lagged`.
@@ -122,38 +129,66 @@ async fn resume_from_an_evicted_id_reports_lag_and_continues() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_blocks_no_write_and_gets_each_change_once_from_the_log() {
+async fn slow_reader_loses_events_without_blocking() {
     let api = Api::new().await;
     let mut reader = SseReader::open(&api, "/api/v1/events", &[]).await;
     for _ in 0..FEED_CAPACITY * 4 {
         api.node.update_shadow("a").await;
     }
-    assert!(reader.frame().await.contains(r#""replayed":true"#));
+    let lagged = reader.frame().await;
+    assert!(lagged.contains("event: lagged"));
+    let mut last: u64 = id_of(&lagged).parse().unwrap();
+    for _ in 0..FEED_CAPACITY {
+        let frame = reader.frame().await;
+        assert!(frame.contains("event: shadow"), "{frame}");
+        assert!(frame.contains(&format!(r#""sequence":{},"#, last + 1)));
+        last = id_of(&frame).parse().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_id_of_a_resumable_stream_passes_filtered_events() {
+    let api = Api::new().await;
+    let mut reader = SseReader::open(&api, &format!("{RESUMABLE}&client=b"), &[]).await;
+    api.node.update_shadow("a").await;
+    let frame = reader.frame().await;
+    assert!(frame.starts_with(&format!("id: {}.", id(0))), "{frame}");
+    assert!(!frame.contains("data: "), "{frame}");
+}
+
+#[tokio::test]
+async fn a_slow_reader_blocks_no_write_and_gets_each_change_once_from_the_log() {
+    let api = Api::new().await;
+    let mut reader = SseReader::open(&api, RESUMABLE, &[]).await;
+    for _ in 0..FEED_CAPACITY * 4 {
+        api.node.update_shadow("a").await;
+    }
+    assert!(reader.event().await.contains(r#""replayed":true"#));
     for version in 1..=FEED_CAPACITY * 4 {
         assert!(
             reader
-                .frame()
+                .event()
                 .await
                 .contains(&format!(r#""version":{version},"#))
         );
     }
     api.node.update_shadow("b").await;
-    assert!(reader.frame().await.contains(r#""client":"b""#));
+    assert!(reader.event().await.contains(r#""client":"b""#));
 }
 
 #[tokio::test]
 async fn the_id_of_another_cluster_reports_a_gap_without_a_replay() {
     let api = Api::new().await;
-    let mut reader = SseReader::open(&api, "/api/v1/events", &[]).await;
+    let mut reader = SseReader::open(&api, RESUMABLE, &[]).await;
     api.node.update_shadow("a").await;
-    let frame = reader.frame().await;
+    let frame = reader.event().await;
 
     let other = Api::new().await;
-    let headers = [("last-event-id", full_id_of(&frame))];
-    let mut reader = SseReader::open(&other, "/api/v1/events", &headers).await;
-    while !reader.frame().await.contains(r#""replayed":false"#) {}
+    let headers = [("last-event-id", id_of(&frame))];
+    let mut reader = SseReader::open(&other, RESUMABLE, &headers).await;
+    while !reader.event().await.contains(r#""replayed":false"#) {}
     other.node.update_shadow("b").await;
-    assert!(reader.frame().await.contains(r#""client":"b""#));
+    assert!(reader.event().await.contains(r#""client":"b""#));
 }
 
 #[tokio::test]

@@ -4,9 +4,9 @@ mod consumers;
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use umbel_actors::{
-    changes::{ChangeLog, ChangePage, FeedError},
+    changes::{ChangePage, FeedError, ShardError},
     ports::BoxFuture,
 };
 use umbel_core::{
@@ -16,11 +16,13 @@ use umbel_core::{
 
 pub use self::consumers::attach_consumers;
 use crate::{
+    Services,
     access::StreamPrincipal,
     error::{Kind, ServiceError},
 };
 
-/// An owner answers a poll without changes from memory.
+/// Limits the requests to the owners, however many polls wait on this node.
+const HEADS_AGE_MAX: Duration = Duration::from_millis(100);
 const POLL_BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(20),
     max: Duration::from_millis(250),
@@ -29,7 +31,7 @@ const POLL_BACKOFF: Backoff = Backoff {
 
 /// Reads a page. Waits up to `wait` for a change that the reader may see.
 pub fn poll<'a>(
-    log: &'a ChangeLog,
+    services: &'a Services,
     mut cursor: Cursor,
     reader: &'a StreamPrincipal,
     limit: usize,
@@ -37,19 +39,39 @@ pub fn poll<'a>(
 ) -> BoxFuture<'a, Result<ChangePage, FeedError>> {
     let deadline = Instant::now() + wait;
     Box::pin(async move {
-        let mut idle_polls = 0;
+        let log = services.fleet.change_log()?;
         loop {
             let page = log.read(&cursor, &reader.change_scope(), limit).await?;
             if !page.entries.is_empty() || Instant::now() >= deadline {
                 return Ok(page);
             }
             if !page.has_more {
-                sleep(POLL_BACKOFF.delay(idle_polls, 0)).await;
-                idle_polls += 1;
+                let change = wait_for_change(services, &page.cursor);
+                timeout_at(deadline, change).await.unwrap_or_default();
             }
             cursor = page.cursor;
         }
     })
+}
+
+async fn wait_for_change(services: &Services, cursor: &Cursor) {
+    let mut idle_polls = 0;
+    loop {
+        sleep(POLL_BACKOFF.delay(idle_polls, 0)).await;
+        idle_polls += 1;
+
+        let heads = services.feed.heads.get(HEADS_AGE_MAX).await;
+        let has_changed = heads.into_iter().any(|(shard, head)| {
+            let position = cursor.get(shard);
+            match head {
+                Ok(head) => head.tag != position.tag || head.offset > position.offset,
+                Err(error) => !matches!(error, ShardError::Refused(_)),
+            }
+        });
+        if has_changed {
+            return;
+        }
+    }
 }
 
 impl From<FeedError> for ServiceError {

@@ -1,21 +1,26 @@
 //! The stream of device changes from all nodes.
 
+mod heads;
 mod model;
 pub(crate) mod peers;
+mod recent;
 mod relay;
 mod resume;
 mod visibility;
 
-use std::{pin::Pin, sync::Arc};
+use std::{
+    pin::Pin,
+    sync::{Arc, OnceLock},
+};
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, StreamExt as _, stream};
 use umbel_actors::{Delivery, Events, FleetRouter};
 
-use self::relay::Relay;
+use self::{heads::Heads, recent::PreviousRun, relay::Relay};
 pub use self::{
     model::{CHANGES, Change, Event},
     relay::ForwardedEvent,
-    resume::Frame,
+    resume::{Frame, StreamOptions},
     visibility::filter_visible,
 };
 use crate::cluster::ClusterService;
@@ -38,6 +43,8 @@ pub struct FeedService {
     router: FleetRouter,
     cluster: ClusterService,
     relay: Arc<Relay>,
+    pub(crate) heads: Arc<Heads>,
+    previous_run: OnceLock<PreviousRun>,
     /// Distinguishes the sequence numbers of this process from those of others.
     run: String,
 }
@@ -47,6 +54,8 @@ impl FeedService {
         Self {
             relay: Relay::new(cluster.0.clock.wall()),
             run: format!("{:08x}", rand::random::<u32>()),
+            heads: Heads::new(router.clone()),
+            previous_run: OnceLock::new(),
             router,
             cluster,
         }
@@ -55,6 +64,22 @@ impl FeedService {
     /// Streams events after sequence number `after`, or from now. Numbers increase across restarts,
     /// with gaps.
     pub fn events(&self, after: Option<u64>) -> EventStream {
+        match after.and_then(|sequence| self.previous_run.get()?.after(sequence)) {
+            // Number 0 causes a lag notice, for the time in which this node was down.
+            Some(saved) => Box::pin(saved.chain(self.live_events(Some(0)))),
+            None => self.live_events(after),
+        }
+    }
+
+    /// The sequence number of the next event.
+    fn position(&self) -> u64 {
+        if self.cluster.0.transport.is_none() {
+            return self.router.events(None).position();
+        }
+        self.relay.position()
+    }
+
+    fn live_events(&self, after: Option<u64>) -> EventStream {
         if self.cluster.0.transport.is_none() {
             return Box::pin(stream::unfold(self.router.events(after), next_feed_item));
         }

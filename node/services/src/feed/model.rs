@@ -14,7 +14,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct Event {
     /// An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
-    /// different number on another node. A replayed event can repeat a number.
+    /// different number on another node. With `resume`, a replayed event can repeat a number.
     pub sequence: u64,
     /// The time of the event.
     pub at: Moment,

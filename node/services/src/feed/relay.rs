@@ -162,6 +162,22 @@ impl Relay {
         }))
     }
 
+    pub(super) fn position(&self) -> u64 {
+        self.ring.lock().next
+    }
+
+    pub(super) fn events_since_gap(&self) -> Vec<Event> {
+        let ring = self.ring.lock();
+        let mut events = Vec::new();
+        for entry in &ring.entries {
+            match entry {
+                Entry::Event(event) => events.push(event.as_ref().clone()),
+                Entry::Gap => events.clear(),
+            }
+        }
+        events
+    }
+
     fn publish(&self, feed: FeedItem) {
         let mut ring = self.ring.lock();
         let next = match feed {

@@ -1,10 +1,11 @@
-//! Fills the gaps of a live event stream from the change log.
+//! Finds the gaps of a live event stream. On request, fills them from the change log.
 //!
-//! The [`LogMark`] of each event lets a reader keep a cursor without reading the log. It reads the log
-//! after a gap in the marks or in the stream, and when a shard stays ahead of its cursor.
+//! The [`LogMark`] of each event lets a reader keep a cursor without reading the log. A gap shows
+//! in the marks, in the stream, or as a shard that stays ahead of the cursor.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,7 +16,7 @@ use futures_util::{
 use tokio::time::sleep;
 use umbel_actors::{
     FleetRouter,
-    changes::{ByShard, Entry, LogMark, ShardError, Start},
+    changes::{ByShard, Entry, LogMark, ShardError},
     ports::BoxFuture,
 };
 use umbel_core::{
@@ -24,7 +25,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{Change, Event, EventStream, FeedItem, FeedService};
+use super::{Change, Event, EventStream, FeedItem, FeedService, heads::read_heads};
 use crate::access::StreamPrincipal;
 
 /// Also the time that a live event has to arrive, before the reader takes it from the log.
@@ -32,11 +33,32 @@ const HEAD_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const PAGE_SIZE: usize = 500;
 const REPLAYED_CLIENTS_MAX: usize = 10_000;
 
+/// A reader's request.
+#[derive(Clone)]
+pub struct StreamOptions {
+    pub kind: Option<String>,
+    pub client: Option<String>,
+    /// Puts a cursor into each ID, and replays gaps. Otherwise IDs are numbers, as before 0.4.
+    pub is_resumable: bool,
+}
+
+impl StreamOptions {
+    pub fn includes(&self, event: &Event) -> bool {
+        let kind = event.change.name();
+        self.kind.as_ref().is_none_or(|wanted| wanted == kind)
+            && self
+                .client
+                .as_ref()
+                .is_none_or(|wanted| *wanted == event.client)
+    }
+}
+
 /// An item with its SSE ID.
 pub struct Frame {
-    /// `SEQUENCE.RUN.CURSOR`, or only the sequence number without a change log.
+    /// The sequence number, or `SEQUENCE.RUN.CURSOR` in a resumable stream with a change log.
     pub id: String,
-    pub item: FeedItem,
+    /// `None` only advances the reader's ID.
+    pub item: Option<FeedItem>,
     /// An event comes from the log, and is within the reader's scope. A gap is filled from the log.
     pub is_replayed: bool,
 }
@@ -66,23 +88,27 @@ impl FeedService {
     pub fn resume(
         &self,
         last_id: Option<&str>,
+        options: StreamOptions,
         principal: StreamPrincipal,
     ) -> BoxFuture<'static, BoxStream<'static, Frame>> {
         let point = last_id.map(|id| ResumePoint::parse(id, &self.run));
         let after = point
             .as_ref()
             .map(|point| if point.is_local { point.sequence } else { 0 });
-        let heads = stream::unfold(self.router.clone(), |router| async move {
+        let heads = stream::unfold(Arc::clone(&self.heads), |heads| async move {
             sleep(HEAD_CHECK_INTERVAL).await;
-            Some((read_heads(&router).await, router))
+            let positions = heads.get(HEAD_CHECK_INTERVAL / 2).await;
+            Some((positions, heads))
         });
         let mut reader = Reader {
             router: self.router.clone(),
             principal,
+            options,
+            progress_id: String::new(),
             live: self.events(after),
             heads: heads.boxed(),
             run: self.run.clone(),
-            live_sequence: after.unwrap_or(0),
+            live_sequence: after.unwrap_or_else(|| self.position().saturating_sub(1)),
             sent_sequence: 0,
             cursor: Cursor::unknown(self.router.shard_count()),
             shards: BTreeMap::new(),
@@ -101,13 +127,6 @@ impl FeedService {
     }
 }
 
-async fn read_heads(router: &FleetRouter) -> ByShard<Position> {
-    match router.change_log() {
-        Ok(log) => log.positions(Start::Now).await,
-        Err(_off) => Vec::new(),
-    }
-}
-
 #[derive(Default)]
 struct ShardState {
     /// Live events up to this offset are duplicates.
@@ -121,6 +140,9 @@ struct ShardState {
 struct Reader {
     router: FleetRouter,
     principal: StreamPrincipal,
+    options: StreamOptions,
+    /// The ID at the previous check of the heads.
+    progress_id: String,
     live: EventStream,
     heads: BoxStream<'static, ByShard<Position>>,
     run: String,
@@ -147,7 +169,7 @@ impl Reader {
         self.sent_sequence = point.sequence;
         let cursor = point
             .cursor
-            .filter(|cursor| cursor.shards() == self.cursor.shards());
+            .filter(|cursor| self.options.is_resumable && cursor.shards() == self.cursor.shards());
         for (shard, position) in cursor.iter().flat_map(Cursor::positions) {
             self.set_replayed(shard, position);
         }
@@ -162,13 +184,36 @@ impl Reader {
             tokio::select! {
                 biased;
                 item = self.live.next() => match item? {
-                    FeedItem::Event(event) => self.on_event(event),
-                    FeedItem::Lagged { next } => self.on_lag(next),
+                    FeedItem::Event(event) if self.options.is_resumable => self.on_event(event),
+                    FeedItem::Event(event) => self.forward(event),
+                    FeedItem::Lagged { next } if self.options.is_resumable => self.on_lag(next),
+                    FeedItem::Lagged { next } => self.report_gap(next),
                 },
                 heads = self.heads.next() => self.on_heads(heads?),
             }
         }
         self.ready.pop_front()
+    }
+
+    /// Sends a live event of a stream without replay, after a notice if its mark shows a gap.
+    fn forward(&mut self, event: Event) {
+        if let Some(mark) = &event.mark
+            && !self.advance(mark, false)
+        {
+            self.report_gap(event.sequence);
+            self.advance(mark, false);
+        }
+        self.live_sequence = event.sequence;
+        self.push(FeedItem::Event(event), false);
+    }
+
+    /// One notice covers all shards, because the reader reloads its data.
+    fn report_gap(&mut self, next: u64) {
+        self.cursor = Cursor::unknown(self.cursor.shards());
+        self.shards.clear();
+        self.to_replay.clear();
+        self.live_sequence = next.saturating_sub(1);
+        self.push(FeedItem::Lagged { next }, false);
     }
 
     fn on_event(&mut self, event: Event) {
@@ -232,12 +277,38 @@ impl Reader {
         for (shard, head) in heads {
             let Ok(head) = head else { continue };
             let position = self.cursor.get(shard);
-            let previous = std::mem::replace(&mut self.shards.entry(shard).or_default().head, head);
+            let state = self.shards.entry(shard).or_default();
+            let previous = std::mem::replace(&mut state.head, head);
+            // A commit with an unknown outcome holds the cursor back, and only a replay moves it.
+            let seen = if self.options.is_resumable {
+                position.offset
+            } else {
+                position.offset.max(state.highest)
+            };
             if !position.is_known() {
                 self.cursor.set(shard, previous);
-            } else if position.tag != head.tag || position.offset < previous.offset {
+            } else if position.tag != head.tag || seen < previous.offset {
                 self.schedule_replay(shard);
             }
+        }
+
+        if self.options.is_resumable {
+            self.push_progress();
+        } else if !self.to_replay.is_empty() {
+            self.report_gap(self.live_sequence.saturating_add(1));
+        }
+    }
+
+    /// Keeps the ID of a reader current while its filter or its scope hides all events.
+    fn push_progress(&mut self) {
+        let id = self.id();
+        if self.sends_cursor() && id != self.progress_id {
+            self.progress_id.clone_from(&id);
+            self.ready.push_back(Frame {
+                id,
+                item: None,
+                is_replayed: false,
+            });
         }
     }
 
@@ -306,19 +377,34 @@ impl Reader {
         self.push(FeedItem::Event(event), true);
     }
 
-    fn push(&mut self, item: FeedItem, is_replayed: bool) {
-        let id = if self
-            .cursor
-            .positions()
-            .any(|(_, position)| position.is_known())
-        {
+    fn sends_cursor(&self) -> bool {
+        self.options.is_resumable
+            && self
+                .cursor
+                .positions()
+                .any(|(_, position)| position.is_known())
+    }
+
+    fn id(&self) -> String {
+        if self.sends_cursor() {
             format!("{}.{}.{}", self.live_sequence, self.run, self.cursor)
         } else {
             self.live_sequence.to_string()
-        };
+        }
+    }
+
+    fn push(&mut self, item: FeedItem, is_replayed: bool) {
+        // A cursor is costly to encode. Without one, the scope filter needs all events to track devices.
+        if let FeedItem::Event(event) = &item
+            && !self.options.includes(event)
+            && self.sends_cursor()
+        {
+            return;
+        }
+        let id = self.id();
         self.ready.push_back(Frame {
             id,
-            item,
+            item: Some(item),
             is_replayed,
         });
     }

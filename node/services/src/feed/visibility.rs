@@ -35,15 +35,18 @@ pub fn filter_visible(
     judged
         .buffered(LOOKUP_CONCURRENCY)
         .filter_map(move |(mut next, known)| {
-            if let (FeedItem::Event(event), Some(DeviceVisibility::Unknown)) = (&next.item, &known)
+            if let (Some(FeedItem::Event(event)), Some(DeviceVisibility::Unknown)) =
+                (&next.item, &known)
             {
-                next.item = FeedItem::Lagged {
+                next.item = Some(FeedItem::Lagged {
                     next: event.sequence + 1,
-                };
+                });
             }
             let is_shown = match (&next.item, known) {
-                (FeedItem::Lagged { .. }, _) | (_, None) => true,
-                (FeedItem::Event(event), Some(known)) => track_visibility(&mut seen, event, &known),
+                (None | Some(FeedItem::Lagged { .. }), _) | (_, None) => true,
+                (Some(FeedItem::Event(event)), Some(known)) => {
+                    track_visibility(&mut seen, event, &known)
+                },
             };
             future::ready(is_shown.then_some(next))
         })
@@ -73,7 +76,7 @@ async fn check_visibility(
     reader: StreamPrincipal,
     services: Arc<Services>,
 ) -> (Frame, Option<DeviceVisibility>) {
-    let (FeedItem::Event(event), false) = (&next.item, next.is_replayed) else {
+    let (Some(FeedItem::Event(event)), false) = (&next.item, next.is_replayed) else {
         return (next, None);
     };
     let scope = reader.read_scope(match event.change {

@@ -88,7 +88,7 @@ async fn list(
 
     let reader = StreamPrincipal::new(principal);
     let page = tokio::select! {
-        page = changes::poll(&log, cursor, &reader, limit, wait) => page?,
+        page = changes::poll(&context.services, cursor, &reader, limit, wait) => page?,
         problem = interruption(&context, &reader, Area::Devices) => return Err(problem),
     };
 

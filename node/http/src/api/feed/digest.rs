@@ -145,12 +145,12 @@ impl Watcher {
             let (found, is_whole) = drain_client_events(feed, client);
             let found = stream::iter(found).map(|event| Frame {
                 id: String::new(),
-                item: FeedItem::Event(event),
+                item: Some(FeedItem::Event(event)),
                 is_replayed: false,
             });
             let seen = filter_visible(found, self.reader.clone(), Arc::clone(&services));
             for next in seen.collect::<Vec<_>>().await {
-                if let FeedItem::Event(event) = next.item {
+                if let Some(FeedItem::Event(event)) = next.item {
                     changed.insert(event.change.name());
                     events.push(event);
                 }

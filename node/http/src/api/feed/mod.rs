@@ -1,7 +1,7 @@
 //! Presence and shadow changes as server-sent events.
 //!
-//! A slow reader never applies backpressure to the fleet. It gets a notice, and then the missed
-//! changes from the change log.
+//! A slow reader never applies backpressure to the fleet. It gets a notice, and with `resume`
+//! the missed changes from the change log.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use umbel_core::access::Area;
 use umbel_services::{
     access::{Permit, Principal, StreamPrincipal},
-    feed::{CHANGES, Event, FeedItem, Frame, filter_visible},
+    feed::{CHANGES, FeedItem, Frame, StreamOptions, filter_visible},
 };
 
 use super::{
@@ -53,18 +53,15 @@ struct Filter {
     /// Only events of this device or app.
     #[param(min_length = 1, max_length = 128)]
     client: Option<String>,
-}
-
-/// The parsed query parameters.
-struct StreamFilter {
-    kind: Option<String>,
-    client: Option<String>,
+    /// Replay missed changes from the change log, on any node. Event IDs are then opaque text. Default: false.
+    #[param(value_type = bool, required = false)]
+    resume: Option<String>,
 }
 
 /// Stream change events.
 ///
-/// Each event is named after the kind of change. A `lagged` event marks a gap. If it has `"replayed": true`, the missed changes of
-/// shadows, presence and the registry follow. The stream ends when the caller loses permission to read it.
+/// Each event is named after the kind of change. A `lagged` event marks a gap. With `resume`, it has `"replayed": true` if the
+/// missed changes of shadows, presence and the registry follow. The stream ends when the caller loses permission to read it.
 #[umbel_macros::route(
     get,
     path = "/api/v1/events",
@@ -74,7 +71,7 @@ struct StreamFilter {
     tag = "devices",
     params(
         Filter,
-        ("Last-Event-ID" = Option<String>, Header, description = "Resume after the event with this ID, on any node", example = "42")
+        ("Last-Event-ID" = Option<String>, Header, description = "Resume after the event with this ID", example = "42")
     ),
     responses(
         (status = 200, description = "An event stream. Each `data` is an Event",
@@ -94,7 +91,11 @@ pub(super) async fn stream(
     let last_id = headers
         .get(LAST_EVENT_ID)
         .map(|id| id.to_str().unwrap_or_default().trim());
-    let feed = context.services.feed.resume(last_id, reader.clone()).await;
+    let feed = context
+        .services
+        .feed
+        .resume(last_id, wanted.clone(), reader.clone())
+        .await;
     let shut_out = reader
         .clone()
         .wait_until_unauthorized(context.gatekeeper, Area::Devices);
@@ -107,7 +108,7 @@ pub(super) async fn stream(
     Ok(Sse::new(events).keep_alive(heartbeat).into_response())
 }
 
-fn parse_filter(parameters: &Parameters) -> Result<StreamFilter, Problem> {
+fn parse_filter(parameters: &Parameters) -> Result<StreamOptions, Problem> {
     parameters.reject_repeats()?;
     let query: Filter = parameters.parse()?;
     let kind = query.kind;
@@ -115,15 +116,20 @@ fn parse_filter(parameters: &Parameters) -> Result<StreamFilter, Problem> {
         let detail = format!("the kind must be one of {}", CHANGES.join(", "));
         return Err(Problem::invalid("query:kind", "unknown-kind", detail));
     }
-    Ok(StreamFilter {
+    let Ok(is_resumable) = query.resume.as_deref().unwrap_or("false").parse::<bool>() else {
+        let detail = "`resume` must be `true` or `false`";
+        return Err(Problem::invalid("query:resume", "malformed", detail));
+    };
+    Ok(StreamOptions {
         kind,
         client: query.client,
+        is_resumable,
     })
 }
 
 fn frames(
     feed: impl Stream<Item = Frame> + Send,
-    wanted: StreamFilter,
+    wanted: StreamOptions,
     permit: Permit,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send {
     let open = names::GaugeGuard::new(names::STREAMS, "api");
@@ -143,29 +149,28 @@ fn frame(
         item,
         is_replayed,
     }: Frame,
-    wanted: &StreamFilter,
+    wanted: &StreamOptions,
 ) -> Option<sse::Event> {
     match item {
-        FeedItem::Event(event) => wanted.includes(&event).then(|| {
+        None => Some(sse::Event::default().id(id)),
+        Some(FeedItem::Event(event)) => wanted.includes(&event).then(|| {
             let frame = sse::Event::default().id(id).event(event.change.name());
             frame.json_data(&event).ok()
         })?,
-        FeedItem::Lagged { next } => {
+        Some(FeedItem::Lagged { next }) => {
             metrics::counter!(names::STREAM_LAGS).increment(1);
-            let data = json!({ "next": next, "replayed": is_replayed }).to_string();
-            Some(sse::Event::default().id(id).event("lagged").data(data))
+            let data = if wanted.is_resumable {
+                json!({ "next": next, "replayed": is_replayed })
+            } else {
+                json!({ "next": next })
+            };
+            Some(
+                sse::Event::default()
+                    .id(id)
+                    .event("lagged")
+                    .data(data.to_string()),
+            )
         },
-    }
-}
-
-impl StreamFilter {
-    fn includes(&self, event: &Event) -> bool {
-        let kind = event.change.name();
-        self.kind.as_ref().is_none_or(|wanted| wanted == kind)
-            && self
-                .client
-                .as_ref()
-                .is_none_or(|wanted| *wanted == event.client)
     }
 }
 
