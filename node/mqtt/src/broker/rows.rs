@@ -24,6 +24,7 @@ use super::{delivery::Delivery, mailbox::Options, receipts::ReceiptRow};
 const FORMAT: u8 = 1;
 
 /// Format of a queued message with its shared subscription. The first release cannot read it.
+/// Do not use format 3 for queued messages: development builds wrote it with another layout.
 const FORMAT_SHARED: u8 = 2;
 
 /// Format of a retained message with its publisher's epoch. The first release cannot read it.

@@ -246,11 +246,18 @@ impl Routing {
                 let Some(message) = again else {
                     return routing.or_route_again(outcome.into(), RetryPolicy::RetainOnly);
                 };
-                RetryPolicy::pause().await;
                 // A retried will must not replace a message that its device published after
                 // reconnecting.
-                if routing.retained.is_replaced(&topic, version) {
-                    return Settled::DONE;
+                loop {
+                    RetryPolicy::pause().await;
+                    match routing.retained.is_replaced(&topic, version) {
+                        Some(true) => return Settled::DONE,
+                        Some(false) => break,
+                        None if tries.next().is_some() => {},
+                        None => {
+                            return routing.or_route_again(outcome.into(), RetryPolicy::RetainOnly);
+                        },
+                    }
                 }
                 change = match routing.retained.change(message, Attempt::Retry) {
                     Ok(change) => change,

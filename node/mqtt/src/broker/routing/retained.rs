@@ -7,7 +7,7 @@
 mod superseded;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -70,6 +70,8 @@ struct Inner {
     expiries: BTreeSet<(Timestamp, String)>,
     /// The latest uncommitted deletion of each topic. Storage backpressure bounds their number.
     deletions: BTreeMap<String, superseded::Deletion>,
+    /// The latest committed deletions, oldest first. A standalone node has no tombstones.
+    cleared: VecDeque<superseded::Deletion>,
     sweep_trigger: Arc<Notify>,
     bytes: u64,
     version: u64,
@@ -107,6 +109,7 @@ impl RetainedStore {
             index: RetainedIndex::new(),
             expiries: BTreeSet::new(),
             deletions: BTreeMap::new(),
+            cleared: VecDeque::new(),
             sweep_trigger: Arc::clone(&common.summaries.sweep_trigger),
             bytes: 0,
             version: 0,
@@ -180,19 +183,15 @@ impl RetainedStore {
         }
         inner.remove(topic);
         if let Some(message) = self.read(topic) {
-            inner.insert(topic, Entry::committed(&message, version));
+            // With the failed version, the old message would count as a replacement of earlier writes.
+            inner.insert(topic, Entry::committed(&message, 0));
         }
-    }
-
-    /// Returns whether a newer write has replaced this version.
-    pub(crate) fn is_replaced(&self, topic: &str, version: u64) -> bool {
-        self.inner.read().is_replaced(topic, version)
     }
 
     /// Drops the in-memory copy after the commit.
     pub(crate) fn mark_committed(&self, topic: &str, version: u64) {
         let mut inner = self.inner.write();
-        inner.end_deletion(topic, version);
+        inner.commit_deletion(topic, version);
         let entry = inner.index.get_mut(topic);
         if let Some(entry) = entry.filter(|entry| entry.version == version) {
             entry.on_its_way = None;

@@ -82,14 +82,15 @@ impl Sessions {
         }
         for row in rows {
             let is_known = row.mailbox.settle(row.sequence, row.cost, outcome);
+            if outcome == Err(ProposeError::Unknown) {
+                // The sender retries with a new row, so delete this one and its receipt in case they
+                // commit. This also applies if the session has ended.
+                let key = row_id(&row.mailbox, row.sequence);
+                self.deletions.in_doubt.lock().insert(key, receipt_slot);
+                self.delete_soon(&row.mailbox, row.sequence);
+            }
             if is_known {
                 self.feed(&row.mailbox);
-                if outcome == Err(ProposeError::Unknown) {
-                    // The sender retries with a new row, so delete this one in case it commits.
-                    let key = row_id(&row.mailbox, row.sequence);
-                    self.deletions.in_doubt.lock().insert(key, receipt_slot);
-                    self.delete_soon(&row.mailbox, row.sequence);
-                }
             } else if outcome.is_ok() {
                 // The session ended between the offer and the commit, so its deletion missed this
                 // row.

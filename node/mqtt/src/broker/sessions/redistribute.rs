@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -87,7 +87,6 @@ impl From<Delivery> for Leftover {
 pub(crate) struct Leftovers {
     messages: AtomicUsize,
     bytes: AtomicUsize,
-    is_stopping: AtomicBool,
     /// Number of pending rows per client. A running scan counts as one.
     rows: Mutex<BTreeMap<ClientId, usize>>,
 }
@@ -182,7 +181,7 @@ impl Sessions {
 
     /// Waits for pending redistributions before shutdown.
     pub(crate) async fn finish_redistribution(&self) {
-        self.leftovers.is_stopping.store(true, Ordering::Release);
+        self.routing.lent.begin_shutdown();
         let until = Instant::now() + SHUTDOWN_TIMEOUT;
         let is_done = || self.leftovers.len() == 0 && self.routing.lent.is_settled();
         while !is_done() && Instant::now() < until {
@@ -212,7 +211,7 @@ impl Sessions {
             .routing
             .redeliver_shared(&delivery.message, filter)
             .await;
-        let is_stopping = self.leftovers.is_stopping.load(Ordering::Acquire);
+        let is_stopping = self.routing.lent.is_stopping();
         match outcome {
             Outcome::NoMatch => {
                 // All messages of a group share one timeout while it has no member.

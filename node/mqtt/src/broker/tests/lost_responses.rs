@@ -7,7 +7,7 @@ use umbel_core::{
     ids::{ShardId, Term},
     message::{Message, Qos},
 };
-use umbel_storage::{Ledger as _, ProposeError, Reachability};
+use umbel_storage::{Ledger as _, ProposeError, Reachability, Table};
 
 use super::{
     broadcasts::{SHARD, names_in_shard},
@@ -16,6 +16,7 @@ use super::{
     net::{SHARDS, TestCluster, eventually, message, sleep_briefly},
     retries::{expect_acks, expect_only, retry_for},
 };
+use crate::broker::{retry::Attempt, rows};
 
 /// Node 1 owns [`SHARD`] in this term.
 const TERM: Term = Term(1);
@@ -143,10 +144,12 @@ async fn a_second_member_gets_an_unconfirmed_offer_only_if_the_first_node_is_gon
 
         let mut second = [net.connect(3, connect_as("second", V5)).await];
         subscribe(&mut second[0], "$share/g/orders", Qos::AtLeastOnce).await;
-        retry_for(5, &mut writer).await;
+        retry_for(1, &mut writer).await;
         assert_eq!(first.payloads(), ["1"]);
 
         if is_gone {
+            // The message must not depend on memory for redistribution.
+            net.broker(2).fill_leftovers();
             net.kill(1, 3);
         } else {
             net.heal(1, 2);
@@ -234,4 +237,100 @@ async fn a_retry_replaces_a_retained_message_from_before_the_clock_was_set_back(
     net.ledger.refuse(None);
     expect_acks(1, &mut writer).await;
     assert_eq!(retained_payload(&net, &topic).await, "new");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_free_member_gets_a_qos_1_message_that_another_node_does_not_confirm() {
+    let net = TestCluster::new(3).await;
+    let mut first = net.connect(1, connect_as("first", V5)).await;
+    subscribe(&mut first, "$share/g/orders", Qos::AtLeastOnce).await;
+    net.converged().await;
+    let mut writer = net.connect(2, connect_as("writer", V3)).await;
+    net.lose_responses(2, 1);
+    writer.publish("orders", "1", Qos::AtLeastOnce);
+
+    let mut second = net.connect(3, connect_as("second", V5)).await;
+    subscribe(&mut second, "$share/g/orders", Qos::AtLeastOnce).await;
+    retry_for(3, &mut writer).await;
+    let began = tokio::time::Instant::now();
+    expect_acks(1, &mut writer).await;
+    assert!(began.elapsed() < Duration::from_secs(10), "simulated time");
+    assert_eq!(take(&mut second, 1).await.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_outcome_leaves_no_receipt_for_an_ended_session() {
+    let net = TestCluster::new(3).await;
+    let _readers = connect_readers(&net, 1, "$share/g/orders").await;
+    let mut writer = net.connect(2, connect_as("writer", V3)).await;
+    net.stall(SHARD, TERM);
+    writer.publish("orders", "1", Qos::AtLeastOnce);
+    eventually("rows are proposed", || net.stalled(SHARD, TERM) > 0).await;
+    let (proposal, responder) = net.take_stalled(SHARD, TERM);
+    net.ledger.propose(SHARD, TERM, proposal).await.unwrap();
+    net.resume(SHARD, TERM).await;
+    let key = rows::receipt_key(0);
+    let has_receipt = || net.ledger.get(SHARD, Table::Queue, &key).unwrap().is_some();
+    assert!(has_receipt());
+
+    for name in names_in_shard(1) {
+        let _clean = net.connect(3, connect_as(&name, V5)).await;
+        sleep_briefly().await;
+    }
+    responder.send(Err(ProposeError::Unknown)).unwrap();
+    eventually("the receipt is deleted", || !has_receipt()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retained_write_that_reached_no_owner_ignores_clock_skew() {
+    let net = TestCluster::new(2).await;
+    let topic = net.name_at(1, "state");
+    let ahead = Message {
+        received_at: net.broker(1).now() + Duration::from_millis(500),
+        ..retained_now(&net, &topic, "offline")
+    };
+    assert_eq!(net.broker(1).publish_external(ahead).await, Ok(()));
+
+    let mut writer = net.connect(2, connect_as("writer", V3)).await;
+    net.set_link_full(2, 1, true);
+    writer.retain(&topic, "online");
+    sleep(Duration::from_millis(200)).await;
+    net.set_link_full(2, 1, false);
+    expect_acks(1, &mut writer).await;
+    assert_eq!(retained_payload(&net, &topic).await, "online");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_committed_deletion_supersedes_a_retained_write_on_a_standalone_node() {
+    let world = Fixture::new();
+    let store = &world.broker.routing.retained;
+    let write = |payload: &str, millis: u64, attempt: Attempt| {
+        let retained = Message {
+            received_at: world.broker.now() + Duration::from_millis(millis),
+            ..message("state", payload, Qos::AtLeastOnce)
+        };
+        let Ok(change) = store.change(&retained, attempt) else {
+            panic!("the quota is exceeded");
+        };
+        change.into_parts()
+    };
+    let (receipt, topic, online) = write("online", 0, Attempt::First);
+    receipt.await.unwrap();
+    store.mark_committed(&topic, online);
+
+    world.ledger.refuse(Some(ProposeError::Busy));
+    let (_, _, will) = write("offline", 100, Attempt::First);
+    store.undo(&topic, will);
+    let (_, _, deletion) = write("", 200, Attempt::First);
+    assert_eq!(store.is_replaced(&topic, will), None);
+    store.undo(&topic, deletion);
+    assert_eq!(store.is_replaced(&topic, will), Some(false));
+
+    world.ledger.refuse(None);
+    let (receipt, _, deletion) = write("", 200, Attempt::First);
+    receipt.await.unwrap();
+    store.mark_committed(&topic, deletion);
+    assert_eq!(store.is_replaced(&topic, will), Some(true));
+    write("offline", 100, Attempt::Retry).0.await.unwrap();
+    assert_eq!(store.totals(), (0, 0));
 }

@@ -8,7 +8,10 @@ use umbel_storage::ProposeError;
 use super::{Inner, RetainedStore};
 use crate::broker::{lifetime::CLOCK_SKEW_TOLERANCE, retry::Attempt};
 
-/// A proposed deletion. The index has no entry for its topic.
+/// Number of committed deletions that are kept in memory. Only retries search them.
+const CLEARED_MAX: usize = 1_024;
+
+/// The deletion of a retained message.
 #[derive(Debug)]
 pub(super) struct Deletion {
     pub(super) version: u64,
@@ -20,19 +23,41 @@ impl Inner {
     pub(super) fn begin_deletion(&mut self, message: &Message) {
         let deletion = Deletion {
             version: self.version + 1,
-            message: message.clone(),
+            // Omits the properties, which can be large.
+            message: Message {
+                publisher: message.publisher.clone(),
+                epoch: message.epoch,
+                ..Message::from_cluster(
+                    message.topic.clone(),
+                    bytes::Bytes::new(),
+                    message.qos,
+                    message.received_at,
+                )
+            },
         };
         self.deletions.insert(message.topic.clone(), deletion);
     }
 
-    pub(super) fn end_deletion(&mut self, topic: &str, version: u64) {
-        if self
-            .deletions
-            .get(topic)
-            .is_some_and(|deletion| deletion.version == version)
-        {
-            self.deletions.remove(topic);
+    pub(super) fn end_deletion(&mut self, topic: &str, version: u64) -> Option<Deletion> {
+        if self.deletions.get(topic)?.version != version {
+            return None;
         }
+        self.deletions.remove(topic)
+    }
+
+    pub(super) fn commit_deletion(&mut self, topic: &str, version: u64) {
+        if let Some(deletion) = self.end_deletion(topic, version) {
+            if self.cleared.len() >= CLEARED_MAX {
+                self.cleared.pop_front();
+            }
+            self.cleared.push_back(deletion);
+        }
+    }
+
+    fn committed_deletion(&self, topic: &str) -> Option<&Deletion> {
+        self.cleared
+            .iter()
+            .rfind(|deletion| deletion.message.topic == topic)
     }
 
     fn uncommitted(&self, topic: &str) -> Option<&Message> {
@@ -44,6 +69,17 @@ impl Inner {
 }
 
 impl RetainedStore {
+    /// Returns whether a committed write has replaced this version, or `None` while a newer write
+    /// can still fail.
+    pub(crate) fn is_replaced(&self, topic: &str, version: u64) -> Option<bool> {
+        let inner = self.inner.read();
+        if inner.is_replaced(topic, version) {
+            return inner.uncommitted(topic).is_none().then_some(true);
+        }
+        let deletion = inner.committed_deletion(topic);
+        Some(deletion.is_some_and(|deletion| deletion.version > version))
+    }
+
     /// Returns the outcome of a write that must not be proposed. It succeeds as if it had arrived in
     /// time and had then been replaced.
     pub(super) fn outcome_if_superseded(
@@ -60,7 +96,10 @@ impl RetainedStore {
         }
 
         let now = self.common.now();
-        let stored = self.read_row(&message.topic);
+        let stored = self.read_row(&message.topic).or_else(|| {
+            let deletion = inner.committed_deletion(&message.topic)?;
+            Some(deletion.message.clone())
+        });
         if stored.is_some_and(|stored| supersedes(&stored, message, now)) {
             return Some(Ok(()));
         }

@@ -23,6 +23,7 @@ use umbel_core::{
     supervision::critical,
     topic::{Filter, Limits, allows_retained},
 };
+use umbel_storage::PeerError;
 
 use super::forward::FORWARD_TIMEOUT;
 use crate::broker::{
@@ -37,6 +38,12 @@ use crate::broker::{
 };
 
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Time for which a write that has reached no owner stays a first attempt, which ignores clocks.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The request had no effect, because it reached no owner that serves the shard.
+struct NotProposed;
 
 /// Maximum number of messages that wait for their topics' owners.
 const WAITING_MAX: usize = 10_000;
@@ -196,25 +203,35 @@ impl Routing {
         policy: RetryPolicy,
         mut attempt: Attempt,
     ) -> Option<Outcome> {
-        let until = Instant::now() + policy.owner_timeout();
+        let began = Instant::now();
+        let until = began + policy.owner_timeout();
         let mut changes = self.common.nodes.changes();
         let message = Arc::new(message);
         loop {
             changes.mark_unchanged();
             let me = self.common.nodes.me();
-            let outcome = match self.topic_owner(&message.topic) {
-                Some(node) if node == me => {
-                    self.retain_local(&message, policy, attempt)?
-                        .outcome()
-                        .await
+            let result = match self.topic_owner(&message.topic) {
+                Some(node) if node != me => {
+                    self.retain_remote(node, &message, policy, attempt).await
                 },
-                Some(node) => self.retain_remote(node, &message, policy, attempt).await?,
-                None => Outcome::Unavailable,
+                Some(_) => match self.retain_local(&message, policy, attempt) {
+                    Ok(pending) => Ok(Some(pending?.outcome().await)),
+                    Err(NotProposed) => Err(NotProposed),
+                },
+                None => Err(NotProposed),
             };
+            // A delayed will must yield to newer messages.
+            if result.is_ok()
+                || policy == RetryPolicy::Will
+                || began.elapsed() >= FIRST_ATTEMPT_TIMEOUT
+            {
+                attempt = Attempt::Retry;
+            }
+
+            let outcome = result.unwrap_or(Some(Outcome::Unavailable))?;
             if outcome != Outcome::Unavailable || Instant::now() >= until {
                 return Some(outcome);
             }
-            attempt = Attempt::Retry;
             drop(time::timeout(RETRY_DELAY, changes.changed()).await);
         }
     }
@@ -225,16 +242,16 @@ impl Routing {
         message: &Arc<Message>,
         policy: RetryPolicy,
         attempt: Attempt,
-    ) -> Option<Outcome> {
+    ) -> Result<Option<Outcome>, NotProposed> {
         let owner_compares =
             attempt == Attempt::Retry && self.common.nodes.oldest_release() >= Release::V0_4;
         if attempt == Attempt::Retry && !owner_compares {
             match self.retained_get(&message.topic).await {
                 Ok(Some(stored)) if stored.received_at > message.received_at => {
-                    return Some(Outcome::Done);
+                    return Ok(Some(Outcome::Done));
                 },
                 Ok(_) => {},
-                Err(_unavailable) => return Some(Outcome::Unavailable),
+                Err(_unavailable) => return Err(NotProposed),
             }
         }
 
@@ -254,12 +271,15 @@ impl Routing {
             .await
         {
             Ok(PeerResponse::Routes(words::RouteResponse::Kept(kept))) => {
-                Some(Outcome::from(kept)).filter(|kept| *kept != Outcome::QuotaExceeded)
+                Ok(Some(Outcome::from(kept)).filter(|kept| *kept != Outcome::QuotaExceeded))
             },
             Ok(PeerResponse::Routes(words::RouteResponse::RetainRejected)) => {
-                Some(Outcome::QuotaExceeded)
+                Ok(Some(Outcome::QuotaExceeded))
             },
-            Ok(_) | Err(_) => Some(Outcome::Unavailable),
+            Ok(_) | Err(PeerError::Unknown(_)) => Ok(Some(Outcome::Unavailable)),
+            Err(PeerError::NotConnected(_) | PeerError::Busy(_) | PeerError::Refused { .. }) => {
+                Err(NotProposed)
+            },
         }
     }
 
@@ -269,12 +289,12 @@ impl Routing {
         message: &Message,
         policy: RetryPolicy,
         attempt: Attempt,
-    ) -> Option<Pending> {
+    ) -> Result<Option<Pending>, NotProposed> {
         let shard = ShardId::for_key(&message.topic, self.common.ledger.shards());
         if !self.is_served(&self.routes.loaded_shards(), shard) {
-            return Some(Pending::Ready(Outcome::Unavailable)); // The shard's retained messages are not loaded yet.
+            return Err(NotProposed); // The shard's retained messages are not loaded yet.
         }
-        self.retain(message, policy, attempt).ok()
+        Ok(self.retain(message, policy, attempt).ok())
     }
 
     /// Handles another node's request to store a retained message.
@@ -287,6 +307,9 @@ impl Routing {
         let kept = self.retain_local(message, RetryPolicy::from_retry_flag(should_retry), attempt);
         let is_upgraded = self.common.nodes.oldest_release() >= Release::V0_4;
         Box::pin(async move {
+            let Ok(kept) = kept else {
+                return Err("the shard is not loaded on this node".to_owned());
+            };
             let Some(kept) = kept else {
                 return Ok(words::RouteResponse::Kept(Outcome::QuotaExceeded.into()));
             };

@@ -237,8 +237,7 @@ impl Routing {
         while let Some(step) = search.next_step()
             && step.1 == MemberReadiness::Free
         {
-            let answer = self.offer(&letter, filter, step).await;
-            search.record_result(step, answer);
+            self.offer(&letter, filter, step, &mut search).await;
         }
         match search.outcome() {
             SearchOutcome::Taken => Outcome::Done,
@@ -262,8 +261,7 @@ impl Routing {
             let seen = self.locate_members(filter);
             search.begin(&seen.places, self.router.next_turn());
             while let Some(step) = search.next_step() {
-                let answer = self.offer(letter, filter, step).await;
-                search.record_result(step, answer);
+                self.offer(letter, filter, step, search).await;
             }
             let refusal = match search.outcome() {
                 SearchOutcome::Taken => return Outcome::Done,

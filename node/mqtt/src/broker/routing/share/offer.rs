@@ -2,16 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 use umbel_core::{
     ids::NodeId,
     message::Qos,
-    share::{MemberReadiness, OfferResult},
+    share::{MemberReadiness, MemberSearch, OfferResult},
     topic::Filter,
 };
 use umbel_storage::PeerError;
 
-use super::MemberLocation;
+use super::{MemberLocation, remote_inflight::BackupState};
 use crate::broker::{
     delivery::Delivery,
     mailbox::{EnqueueResult, Mailbox},
@@ -28,7 +28,7 @@ use crate::broker::{
     ticket::{Outcome, Pending},
 };
 
-/// Time for which an offer with an unknown result is repeated. Outlasts a failover, and ends before a
+/// Time for which a QoS 2 offer with an unknown result is repeated. Outlasts a failover, and ends before a
 /// session stops retrying.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,7 +59,7 @@ impl Offer<'_> {
             return self.send().await;
         }
         let id = self.envelope.id;
-        let mut backup_node = None;
+        let mut process = None;
         if let Dest::Node(node) = self.dest
             && let Some(boot) = self.routing.boot_for_backup(node)
         {
@@ -67,7 +67,7 @@ impl Offer<'_> {
             if !self.routing.lent.keep(node, id, boot, copy) {
                 return OfferResult::Full;
             }
-            backup_node = Some(node);
+            process = Some((node, boot));
         }
 
         let mut result = self.send().await;
@@ -75,18 +75,27 @@ impl Offer<'_> {
             result = Box::pin(self.confirm()).await;
         }
 
-        if result != OfferResult::Taken
-            && backup_node.is_some_and(|node| self.routing.lent.forget(node, &[id]) == 0)
-        {
-            // A member has acknowledged the message, or its node failed and the backup is being redelivered.
-            return OfferResult::Taken;
+        let Some((node, boot)) = process else {
+            return result;
+        };
+        let is_alive = self.routing.is_alive(node, boot);
+        let is_taken = is_alive && result == OfferResult::Taken;
+        match self.routing.lent.end_offer(node, id, is_taken) {
+            None | Some(BackupState::Accepted) => OfferResult::Taken,
+            Some(BackupState::Offering) if is_alive => result,
+            // A clean session ends with its node, so the search must continue, even at QoS 2.
+            Some(BackupState::Offering | BackupState::NodeLost) => OfferResult::Unavailable,
         }
-        result
     }
 
     /// Repeats an offer with an unknown result, so that no second member gets the message.
     async fn confirm(&self) -> OfferResult {
-        let until = Instant::now() + CONFIRM_TIMEOUT;
+        let timeout = if self.envelope.message.qos == Qos::ExactlyOnce {
+            CONFIRM_TIMEOUT
+        } else {
+            self.envelope.policy.owner_timeout().min(CONFIRM_TIMEOUT)
+        };
+        let until = Instant::now() + timeout;
         let process = match self.dest {
             Dest::Node(node) => match self.routing.boot_for_backup(node) {
                 Some(boot) => Some((node, boot)),
@@ -96,9 +105,12 @@ impl Offer<'_> {
             Dest::Shard(_) => None,
         };
         while Instant::now() < until
+            && !self.routing.lent.is_stopping()
             && process.is_none_or(|(node, boot)| self.routing.is_alive(node, boot))
         {
-            let result = self.send().await;
+            let result = timeout_at(until, self.send())
+                .await
+                .unwrap_or(OfferResult::Unknown);
             if !matches!(result, OfferResult::Unknown | OfferResult::Unavailable) {
                 return result;
             }
@@ -128,12 +140,14 @@ impl Offer<'_> {
 }
 
 impl Routing {
+    /// Makes one offer, and records its result in `search`.
     pub(super) async fn offer(
         self: &Arc<Self>,
         envelope: &Envelope,
         filter: &Filter,
-        (at, worst): (MemberLocation, MemberReadiness),
-    ) -> OfferResult {
+        (mut at, worst): (MemberLocation, MemberReadiness),
+        search: &mut MemberSearch<MemberLocation>,
+    ) {
         let offer_to = |dest| Offer {
             routing: self,
             envelope,
@@ -142,11 +156,13 @@ impl Routing {
             worst,
         };
         if let MemberLocation::Remote(dest) = at {
-            return offer_to(dest).send_with_backup().await;
+            let result = offer_to(dest).send_with_backup().await;
+            search.record_result((at, worst), result);
+            return;
         }
 
         let me = self.common.nodes.me();
-        match self.offer_to_local_members(me, envelope, filter, |_| true, worst) {
+        let result = match self.offer_to_local_members(me, envelope, filter, |_| true, worst) {
             // The log rejected the row at once, so nothing was written.
             LocalOffer::Accepted(_, Pending::Ready(Outcome::Unavailable)) => {
                 OfferResult::Unavailable
@@ -154,14 +170,19 @@ impl Routing {
             LocalOffer::Accepted(dest, commit) => match commit.outcome().await {
                 // The shard is at capacity, not the member's queue.
                 Outcome::QuotaExceeded => OfferResult::Unavailable,
-                Outcome::Unavailable => Box::pin(offer_to(dest).confirm()).await,
+                Outcome::Unavailable => {
+                    // Only this destination recognizes the message, so a later round must return to it.
+                    at = MemberLocation::Remote(dest);
+                    Box::pin(offer_to(dest).confirm()).await
+                },
                 outcome @ (Outcome::Done | Outcome::NoMatch | Outcome::TooLarge) => {
                     answer_of(outcome)
                 },
             },
             LocalOffer::Full => OfferResult::Full,
             LocalOffer::NoMember | LocalOffer::Denied => OfferResult::NoMember,
-        }
+        };
+        search.record_result((at, worst), result);
     }
 
     /// Offers a message to local members that satisfy `holds` and are at least as ready as `worst`.

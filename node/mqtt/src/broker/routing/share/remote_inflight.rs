@@ -6,7 +6,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -35,8 +38,18 @@ const RELEASE_BATCH_SIZE: usize = 5_000;
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BackupState {
+    /// The caller of the offer still holds the message, so the backup is not redelivered.
+    Offering,
+    /// The member's node failed during the offer.
+    NodeLost,
+    Accepted,
+}
+
 #[derive(Debug)]
 struct Backup {
+    state: BackupState,
     /// The incarnation of the member's node.
     boot: Boot,
     delivery: Delivery,
@@ -54,12 +67,17 @@ pub(crate) struct SharedBackups {
     /// IDs of messages that local members acknowledged, by the node with the backup. An entry
     /// exists while a task reports to that node.
     returns: Mutex<BTreeMap<NodeId, Vec<MessageId>>>,
+    is_stopping: AtomicBool,
 }
 
 impl SharedBackups {
-    /// Stores a backup. Returns false if the limit is reached.
+    /// Stores a backup. Returns false if the limit is reached. Otherwise [`Self::end_offer`] must follow.
     pub(super) fn keep(&self, node: NodeId, id: MessageId, boot: Boot, delivery: Delivery) -> bool {
-        let copy = Backup { boot, delivery };
+        let copy = Backup {
+            state: BackupState::Offering,
+            boot,
+            delivery,
+        };
         let bytes = cost(&copy.delivery.message);
         let mut copies = self.copies.lock();
         if copies.bytes + bytes > BYTES_MAX {
@@ -77,38 +95,70 @@ impl SharedBackups {
         true
     }
 
-    /// Drops backups, and returns how many of them existed.
-    pub(crate) fn forget(&self, node: NodeId, ids: &[MessageId]) -> usize {
+    /// Keeps the backup only if a member took the message and its node has not failed. Returns the
+    /// last state, or `None` if the member's node has released the backup.
+    pub(super) fn end_offer(
+        &self,
+        node: NodeId,
+        id: MessageId,
+        is_taken: bool,
+    ) -> Option<BackupState> {
+        let mut copies = self.copies.lock();
+        let backup = copies.nodes.get_mut(&node)?.get_mut(&id)?;
+        if is_taken && backup.state == BackupState::Offering {
+            backup.state = BackupState::Accepted;
+        }
+        let state = backup.state;
+        drop(copies);
+
+        if state != BackupState::Accepted {
+            self.forget(node, &[id]);
+        }
+        Some(state)
+    }
+
+    /// Drops backups.
+    pub(crate) fn forget(&self, node: NodeId, ids: &[MessageId]) {
         let mut copies = self.copies.lock();
         let BackupMap { nodes, bytes } = &mut *copies;
         let Some(of_node) = nodes.get_mut(&node) else {
-            return 0;
+            return;
         };
-        let mut count = 0;
         for id in ids {
             if let Some(copy) = of_node.remove(id) {
                 *bytes -= cost(&copy.delivery.message);
-                count += 1;
             }
         }
         if of_node.is_empty() {
             nodes.remove(&node);
         }
-        count
     }
 
-    /// Takes the backups for members on failed nodes.
+    /// Takes the backups for members on failed nodes. Only marks those whose offer is running.
     fn lost(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
         let mut copies = self.copies.lock();
         let BackupMap { nodes, bytes } = &mut *copies;
         let mut lost = Vec::new();
         for (node, of_node) in nodes.iter_mut() {
-            let gone = of_node.extract_if(.., |_, copy| is_lost(*node, copy.boot));
+            let gone = of_node.extract_if(.., |_, copy| {
+                is_lost(*node, copy.boot)
+                    && std::mem::replace(&mut copy.state, BackupState::NodeLost)
+                        == BackupState::Accepted
+            });
             lost.extend(gone.map(|(_, copy)| copy.delivery));
         }
         nodes.retain(|_, of_node| !of_node.is_empty());
         *bytes -= lost.iter().map(|one| cost(&one.message)).sum::<usize>();
         lost
+    }
+
+    /// Ends the waits for new members and for the confirmation of offers.
+    pub(crate) fn begin_shutdown(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
     }
 
     /// Returns whether all acknowledgments have been reported.
