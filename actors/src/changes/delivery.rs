@@ -2,33 +2,38 @@
 //!
 //! A consumer has a row and a task in a shard only while it has a backlog there. The row commits
 //! with the first message, so the next owner finds every backlog.
+//!
+//! The next owner cannot know whether the previous spool has survived, so it repeats the spooled
+//! messages. It first waits for its own spool to drain, so that copies do not accumulate there.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::{
     task::yield_now,
     time::{Instant, sleep, timeout},
 };
 use umbel_core::{
-    changes::{Consumer, RecordId},
+    changes::{ChangeRecord, Consumer, LoggedMessage, RecordId},
     ids::Term,
     message::Message,
     supervision::restarting,
 };
 use umbel_storage::{Table, Write};
 
-use super::rows::{self, Scanner};
+use super::rows::{self, Checkpoint, Scanner};
 use crate::{fleet::LocalFleet, model::Refused, ports::BoxFuture, shard::Shard};
 
-/// A new owner repeats the confirmed messages of about this period.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(250);
+/// Each append stores the checkpoint. After this time without one, it gets its own commit.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Log bytes per batch. Small enough to read on an async worker.
 const BATCH_BYTES: u64 = 128 << 10;
-/// Further batches share one confirmation.
-const UNCONFIRMED_MAX: usize = 64;
 
-/// Returns `true` once a batch and all earlier ones no longer depend on this node.
+/// Returns `true` once some work is complete. Dropping it may cancel the work.
 pub type Confirmation = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The sinks and rules of this node.
@@ -39,12 +44,27 @@ pub trait Consumers: Send + Sync + 'static {
     /// Whether the catalog is current, so that an unknown consumer is a deleted one.
     fn is_ready(&self) -> bool;
 
-    /// Resolves when the consumer has taken the messages, in order.
+    /// Resolves when the consumer has taken the messages, in order. The result confirms that they
+    /// are spooled and that their rules have finished. The consumer limits its unfinished messages.
     fn deliver<'a>(
         &'a self,
         consumer: &'a Consumer,
         messages: Vec<(RecordId, Message)>,
     ) -> BoxFuture<'a, Confirmation>;
+
+    /// Like [`Self::deliver`], for finished messages whose spool may be lost.
+    fn repeat<'a>(
+        &'a self,
+        consumer: &'a Consumer,
+        messages: Vec<(RecordId, Message)>,
+    ) -> BoxFuture<'a, Confirmation> {
+        self.deliver(consumer, messages)
+    }
+
+    /// Confirms that the records now in the consumer's spools have left them.
+    fn spool_check(&self, _consumer: &Consumer) -> Confirmation {
+        Box::new(|| true)
+    }
 
     /// Counts messages that left the log before the consumer had read them.
     fn record_loss(&self, consumer: &Consumer, messages: u64);
@@ -53,20 +73,27 @@ pub trait Consumers: Send + Sync + 'static {
 /// A consumer's offsets in one shard.
 #[derive(Clone, Copy)]
 pub(super) struct Backlog {
-    pub(super) confirmed: u64,
-    /// Messages up to here were read, or counted as lost.
+    pub(super) checkpoint: Checkpoint,
+    pub(super) saved_at: Instant,
+    /// Messages up to here were passed to the consumer, or counted as lost.
     pub(super) taken: u64,
     /// No later record names the consumer.
     pub(super) end: u64,
     has_task: bool,
+    is_draining: bool,
 }
 
 impl Backlog {
-    pub(super) const fn new(start: u64, end: u64) -> Self {
+    pub(super) fn new(confirmed: u64, finished: u64, end: u64) -> Self {
         Self {
-            confirmed: start,
-            taken: start,
+            checkpoint: Checkpoint {
+                confirmed,
+                finished,
+            },
+            saved_at: Instant::now(),
+            taken: finished,
             end,
+            is_draining: false,
             has_task: false,
         }
     }
@@ -94,17 +121,34 @@ struct Delivery {
     consumer: Consumer,
 }
 
-/// A batch that the consumer has taken.
-struct Unconfirmed {
-    start: u64,
-    is_confirmed: Confirmation,
+/// An offset that waits for a confirmation.
+struct Waiting {
+    offset: u64,
+    is_done: Confirmation,
+}
+
+/// The state of one delivery task.
+#[derive(Default)]
+struct Progress {
+    /// The starts of the unfinished batches.
+    running: Vec<Waiting>,
+    /// The next confirmed offset.
+    spooled: Option<Waiting>,
+    /// The start of the messages to repeat, once the spool has drained.
+    repeat: Option<Waiting>,
+}
+
+struct Batch {
+    end: u64,
+    messages: Vec<(RecordId, Message)>,
+    unreadable: u64,
 }
 
 impl Delivery {
     async fn run(self) {
         let unloaded = async {
             while !self.shard.common.is_stopping() && self.shard.loaded_term() == Some(self.term) {
-                sleep(CHECKPOINT_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -125,106 +169,177 @@ impl Delivery {
         Some(*backlog)
     }
 
+    fn ready_consumers(&self) -> Option<&dyn Consumers> {
+        let consumers = self.shard.common.change_consumers.get()?;
+        consumers.is_ready().then_some(consumers.as_ref())
+    }
+
     async fn deliver_all(&self) {
         // An earlier task may have ended in the middle of a batch.
-        let Some(first) = self.update(|backlog| backlog.taken = backlog.confirmed) else {
+        let Some(first) = self.update(|backlog| backlog.taken = backlog.checkpoint.finished) else {
             return;
         };
-        let mut saved = first.confirmed;
-        let mut saved_at = Instant::now();
-        let mut unconfirmed = VecDeque::new();
+        let mut saved = first.checkpoint;
+        let mut state = None;
 
         loop {
             let committed = self.shard.changes.committed.notified();
+            let Some(consumers) = self.ready_consumers() else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            let progress = state.get_or_insert_with(|| Progress {
+                repeat: (saved.confirmed < saved.finished).then(|| Waiting {
+                    offset: saved.confirmed,
+                    is_done: consumers.spool_check(&self.consumer),
+                }),
+                ..Progress::default()
+            });
+
             // A failed read is logged, and a lapsed lease can return.
-            let has_advanced = self.deliver_batch(&mut unconfirmed).await == Ok(true);
-            while unconfirmed
-                .front()
-                .is_some_and(|batch| (batch.is_confirmed)())
-            {
-                unconfirmed.pop_front();
-            }
-            let oldest = unconfirmed.front().map(|batch| batch.start);
-            let Some(backlog) =
-                self.update(|backlog| backlog.confirmed = oldest.unwrap_or(backlog.taken))
-            else {
+            let has_advanced = self.deliver_batch(consumers, progress).await == Ok(true);
+            let Some(backlog) = self.advance(consumers, progress) else {
                 return;
             };
 
-            let is_outdated = backlog.confirmed != saved || backlog.confirmed >= backlog.end;
-            if is_outdated && saved_at.elapsed() >= CHECKPOINT_INTERVAL {
+            let is_outdated = backlog.checkpoint != saved || saved.confirmed >= backlog.end;
+            let is_due = backlog.is_draining || backlog.saved_at.elapsed() >= CHECKPOINT_INTERVAL;
+            if is_outdated && is_due {
                 match self.checkpoint().await {
                     Ok(true) => return,
-                    Ok(false) => saved = backlog.confirmed,
+                    Ok(false) => saved = backlog.checkpoint,
                     Err(why) => {
                         tracing::debug!(error = %why, "cannot save a position in the change log");
                     },
                 }
-                saved_at = Instant::now();
+                self.update(|backlog| backlog.saved_at = Instant::now());
             }
 
             if has_advanced {
                 yield_now().await;
             } else {
-                let _elapsed = timeout(CHECKPOINT_INTERVAL, committed).await;
+                let _elapsed = timeout(POLL_INTERVAL, committed).await;
             }
         }
+    }
+
+    /// Moves the checkpoint past the completed work.
+    fn advance(&self, consumers: &dyn Consumers, progress: &mut Progress) -> Option<Backlog> {
+        let Backlog {
+            mut checkpoint,
+            taken,
+            ..
+        } = self.update(|_| ())?;
+        progress.running.retain(|batch| !(batch.is_done)());
+        let starts = progress.running.iter().map(|batch| batch.offset);
+        let finished = starts.fold(taken, u64::min);
+        checkpoint.finished = checkpoint.finished.max(finished);
+
+        let offset = progress
+            .repeat
+            .as_ref()
+            .map_or(finished, |repeat| repeat.offset.min(finished));
+        while checkpoint.confirmed < offset {
+            let spooled = progress.spooled.get_or_insert_with(|| Waiting {
+                offset,
+                is_done: consumers.spool_check(&self.consumer),
+            });
+            if !(spooled.is_done)() {
+                break;
+            }
+            checkpoint.confirmed = spooled.offset;
+            progress.spooled = None;
+        }
+        self.update(|backlog| backlog.checkpoint = checkpoint)
     }
 
     /// Returns `false` if there was nothing to read.
     async fn deliver_batch(
         &self,
-        unconfirmed: &mut VecDeque<Unconfirmed>,
+        consumers: &dyn Consumers,
+        progress: &mut Progress,
     ) -> Result<bool, Refused> {
-        let consumers = self.shard.common.change_consumers.get();
-        let Some(consumers) = consumers.filter(|consumers| consumers.is_ready()) else {
-            return Ok(false);
-        };
         let backlog = self.update(|_| ()).ok_or(Refused::NotOwner)?;
+
+        // The repeat includes the messages of this term, so that the newest state arrives last.
+        if let Some(repeat) = progress.repeat.as_mut().filter(|repeat| (repeat.is_done)()) {
+            let offset = repeat.offset;
+            let batch = self.read(offset, backlog.taken)?;
+            repeat.offset = batch.end;
+            if batch.end == offset {
+                progress.repeat = None;
+            } else {
+                let is_done = consumers.repeat(&self.consumer, batch.messages).await;
+                progress.running.push(Waiting { offset, is_done });
+            }
+            return Ok(true);
+        }
         if backlog.taken >= backlog.end {
             return Ok(false);
         }
 
-        let start = backlog.taken;
-        let (end, mut messages) = self.read(start)?;
-        self.update(|backlog| {
-            // Retention may have counted some as lost during the read.
-            messages.retain(|(id, _)| id.offset > backlog.taken);
-            backlog.taken = backlog.taken.max(end);
-        });
-
+        let offset = backlog.taken;
+        let Batch {
+            end,
+            messages,
+            unreadable,
+        } = self.read(offset, u64::MAX)?;
         if !messages.is_empty() {
-            let is_confirmed = consumers.deliver(&self.consumer, messages).await;
-            let merged = (unconfirmed.len() >= UNCONFIRMED_MAX).then(|| unconfirmed.pop_back());
-            unconfirmed.push_back(Unconfirmed {
-                start: merged.flatten().map_or(start, |batch| batch.start),
-                is_confirmed,
-            });
+            let is_done = consumers.deliver(&self.consumer, messages).await;
+            progress.running.push(Waiting { offset, is_done });
         }
-        Ok(end > start)
+        // Until here, retention counts the batch as lost, because a stalled consumer may never take it.
+        self.update(|backlog| backlog.taken = backlog.taken.max(end));
+        self.shard
+            .common
+            .record_log_loss(&self.consumer, unreadable);
+        Ok(end > offset)
     }
 
-    /// Returns the end of the next batch, and its messages for this consumer.
-    fn read(&self, start: u64) -> Result<(u64, Vec<(RecordId, Message)>), Refused> {
-        let log = self.shard.tail(self.term)?.identity.id;
+    /// Reads this consumer's messages from the next records that end at or before `limit`.
+    fn read(&self, start: u64, limit: u64) -> Result<Batch, Refused> {
+        let identity = self.shard.tail(self.term)?.identity;
         let mut scanner = Scanner::new(self.shard.rows(), start);
-        let mut end = start;
-        let mut messages = Vec::new();
-        while end - start < BATCH_BYTES
-            && let Some((record_end, record)) = scanner.next_record()?
+        let mut batch = Batch {
+            end: start,
+            messages: Vec::new(),
+            unreadable: 0,
+        };
+        while batch.end - start < BATCH_BYTES
+            && let Some((end, bytes)) = scanner.next_encoded()?
+            && end <= limit
         {
-            end = record_end;
-            for (offset, message) in (end - record.messages.len() as u64..).zip(record.messages) {
-                if message.consumers.contains(&self.consumer) {
-                    messages.push((RecordId { log, offset }, message.into_message(record.at)));
+            batch.end = end;
+            let Ok(record) = rows::decode::<ChangeRecord>(self.shard.rows(), &bytes) else {
+                batch.unreadable += 1;
+                continue;
+            };
+
+            let log = if end <= identity.previous_end {
+                identity.previous_id
+            } else {
+                identity.id
+            };
+            let mut offset =
+                end.saturating_sub(record.messages.len() as u64 * LoggedMessage::SPACING);
+            for message in record.messages {
+                if message
+                    .consumers
+                    .iter()
+                    .any(|named| *named.reader() == self.consumer)
+                {
+                    batch
+                        .messages
+                        .push((RecordId { log, offset }, message.into_message(record.at)));
                 }
+                offset += LoggedMessage::SPACING;
             }
         }
         self.shard.ensure_owned(self.term)?;
-        Ok((end, messages))
+        Ok(batch)
     }
 
-    /// Stores the confirmed offset. Returns `true` if the backlog has ended.
+    /// Stores the offsets. Returns `true` if the backlog has ended.
     async fn checkpoint(&self) -> Result<bool, Refused> {
         let shard = &self.shard;
         let key = rows::consumer_key(&self.consumer)?;
@@ -234,17 +349,17 @@ impl Delivery {
         let (receipt, confirmed) = {
             let tail = shard.tail(self.term)?;
             let backlog = tail.backlogs.get(&self.consumer).ok_or(Refused::NotOwner)?;
-            let write = if backlog.confirmed >= backlog.end {
+            let write = if backlog.checkpoint.confirmed >= backlog.end {
                 Write::delete(Table::Change, key)
             } else {
-                rows::put(&key, &backlog.confirmed)?
+                rows::put(&key, &backlog.checkpoint)?
             };
             (
                 shard
                     .common
                     .ledger
                     .propose(shard.id, self.term, vec![write]),
-                backlog.confirmed,
+                backlog.checkpoint.confirmed,
             )
         };
         receipt.await?;
@@ -260,6 +375,13 @@ impl Delivery {
 }
 
 impl LocalFleet {
+    /// Keeps the messages of all changes for the rules, until the consumers are attached.
+    pub fn expect_change_consumers(&self) {
+        self.common
+            .expects_change_consumers
+            .store(true, Ordering::Release);
+    }
+
     /// Only the first call has an effect. Until then, sinks and rules get changes from the broker.
     pub fn attach_change_consumers(&self, consumers: Arc<dyn Consumers>) {
         self.common.change_consumers.get_or_init(|| consumers);
@@ -268,9 +390,18 @@ impl LocalFleet {
     /// Waits until sinks and rules have confirmed all changes, so that no other owner repeats them.
     pub async fn drain_changes(&self, limit: Duration) {
         let deadline = Instant::now() + limit;
-        let has_backlog =
-            |shard: &Arc<Shard>| shard.is_owned() && !shard.changes.tail.lock().backlogs.is_empty();
-        while self.shards.iter().any(has_backlog) && Instant::now() < deadline {
+        while Instant::now() < deadline {
+            let mut has_backlog = false;
+            for shard in self.shards.iter().filter(|shard| shard.is_owned()) {
+                let mut tail = shard.changes.tail.lock();
+                for backlog in tail.backlogs.values_mut() {
+                    backlog.is_draining = true;
+                    has_backlog = true;
+                }
+            }
+            if !has_backlog {
+                return;
+            }
             sleep(DRAIN_POLL_INTERVAL).await;
         }
     }

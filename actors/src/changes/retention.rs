@@ -7,7 +7,7 @@ use metrics::{counter, gauge};
 use tokio::sync::watch;
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    changes::Consumer,
+    changes::{ChangeRecord, Consumer},
     ids::Term,
     time::Timestamp,
 };
@@ -34,8 +34,10 @@ const BACKOFF: Backoff = Backoff {
 /// Rows that one commit deletes: twice the bytes that one Raft entry can append.
 const ROWS_MAX: usize = 512;
 const CONCURRENCY: usize = 16;
+/// Size checks while a log grows by its share.
+const CHECKS_PER_SHARE: u64 = 16;
 
-/// Fires when a shard moves or exceeds its size.
+/// Fires when a shard moves or its log has grown.
 struct Wakeup {
     moves: watch::Receiver<u64>,
     common: Arc<Common>,
@@ -69,7 +71,15 @@ impl LocalFleet {
 
 #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
 pub(super) async fn run(fleet: &LocalFleet) -> TaskResult {
-    let rounds: Vec<_> = fleet.shards.iter().cloned().map(maintain).collect();
+    let size_of_owned =
+        |shard: &Arc<Shard>| Some(shard.tail(shard.recovered_term()?).ok()?.bytes());
+    let sizes = fleet.shards.iter().filter_map(size_of_owned).collect();
+    let bytes_max = shard_limit(sizes, fleet.common.log_share());
+    let rounds: Vec<_> = fleet
+        .shards
+        .iter()
+        .map(|shard| maintain(Arc::clone(shard), bytes_max))
+        .collect();
     let results: Vec<_> = stream::iter(rounds)
         .buffer_unordered(CONCURRENCY)
         .collect()
@@ -92,8 +102,28 @@ pub(super) async fn run(fleet: &LocalFleet) -> TaskResult {
     }
 }
 
+/// Returns the size to which the largest logs shrink. The shards of an owner pool their shares.
+fn shard_limit(mut sizes: Vec<u64>, share: u64) -> u64 {
+    let count = sizes.len() as u64;
+    let budget = share * count;
+    if sizes.iter().sum::<u64>() <= budget - budget / CHECKS_PER_SHARE {
+        return u64::MAX;
+    }
+
+    // The slack lets one commit delete the records of many.
+    let mut left = budget - 2 * (budget / CHECKS_PER_SHARE);
+    sizes.sort_unstable();
+    for (size, shards) in sizes.into_iter().zip((1..=count).rev()) {
+        if size > left / shards {
+            return left / shards;
+        }
+        left -= size;
+    }
+    u64::MAX
+}
+
 /// Returns `true` if the shard has more to delete.
-async fn maintain(shard: Arc<Shard>) -> Result<bool, Refused> {
+async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
     let Some(term) = shard.recovered_term() else {
         return Ok(false);
     };
@@ -106,7 +136,7 @@ async fn maintain(shard: Arc<Shard>) -> Result<bool, Refused> {
         }
         // The slack lets one commit delete the records of many.
         let slack = AGE_CHECK_INTERVAL.min(keep) / 2;
-        tail.bytes() > shard.log_bytes_max()
+        tail.bytes() > bytes_max
             || (tail.next > 0 && now.since(tail.oldest_at) >= keep.saturating_add(slack))
     };
     if !is_due {
@@ -114,7 +144,7 @@ async fn maintain(shard: Arc<Shard>) -> Result<bool, Refused> {
     }
 
     let reader = Arc::clone(&shard);
-    let cut = spawn_blocking(move || Cut::find(&reader, term)).await;
+    let cut = spawn_blocking(move || Cut::find(&reader, term, bytes_max)).await;
     let cut = cut.map_err(|_cancelled| Refused::Stopping)??;
     if cut.by_size + cut.by_age > 0 {
         cut.commit(&shard, term).await?;
@@ -123,9 +153,24 @@ async fn maintain(shard: Arc<Shard>) -> Result<bool, Refused> {
     Ok(cut.is_partial)
 }
 
-impl Shard {
-    pub(super) fn log_bytes_max(&self) -> u64 {
-        self.common.config.changes.bytes_max / u64::from(self.common.ledger.shards().max(1))
+impl Common {
+    fn log_share(&self) -> u64 {
+        self.config.changes.bytes_max / u64::from(self.ledger.shards().max(1))
+    }
+
+    /// The growth of a shard's log between two size checks.
+    pub(super) fn log_check_bytes(&self) -> u64 {
+        (self.log_share() / CHECKS_PER_SHARE).max(1)
+    }
+
+    pub(super) fn record_log_loss(&self, consumer: &Consumer, messages: u64) {
+        if messages == 0 {
+            return;
+        }
+        counter!(UNDELIVERED).increment(messages);
+        if let Some(consumers) = self.change_consumers.get() {
+            consumers.record_loss(consumer, messages);
+        }
     }
 }
 
@@ -144,23 +189,24 @@ struct Cut {
 }
 
 impl Cut {
-    fn find(shard: &Shard, term: Term) -> Result<Self, Refused> {
+    fn find(shard: &Shard, term: Term, bytes_max: u64) -> Result<Self, Refused> {
         let now = shard.common.clock.shared();
-        let bytes_max = shard.log_bytes_max();
         let tail = shard.tail(term)?;
         let head = tail.frontier.highest;
         let excess_end = if tail.bytes() > bytes_max {
-            head - (bytes_max - bytes_max / 16)
+            head - bytes_max
         } else {
             // An earlier cut may have failed.
             tail.trimmed
         };
         // Age alone drops no message: the cluster may have been down for longer than the retention.
-        let unread = tail
+        let confirmed_end = tail
             .backlogs
             .values()
-            .filter(|backlog| backlog.taken < backlog.end);
-        let read_end = unread.map(|backlog| backlog.taken).fold(head, u64::min);
+            .filter(|backlog| backlog.checkpoint.confirmed < backlog.end)
+            .map(|backlog| backlog.checkpoint.confirmed)
+            .fold(head, u64::min);
+        let readers: Vec<_> = tail.backlogs.keys().cloned().collect();
         drop(tail);
 
         let mut cut = Self {
@@ -168,27 +214,33 @@ impl Cut {
             ..Self::default()
         };
         let mut scanner = Scanner::new(shard.rows(), cut.end);
-        while let Some((end, record)) = scanner.next_record()? {
+        while let Some((end, bytes)) = scanner.next_encoded()? {
+            let record = rows::decode::<ChangeRecord>(shard.rows(), &bytes).ok();
+            let at = record.as_ref().map(|record| record.at).unwrap_or_default();
             let is_excess = cut.end < excess_end;
-            let is_old =
-                end <= read_end && now.since(record.at) >= shard.common.config.changes.keep;
+            let is_old = end <= confirmed_end && now.since(at) >= shard.common.config.changes.keep;
             cut.is_partial = scanner
                 .row_ends
                 .get(ROWS_MAX)
                 .is_some_and(|last| *last <= cut.end);
             if cut.is_partial || !(is_excess || is_old) {
-                cut.oldest_at = Some(record.at);
+                cut.oldest_at = Some(at);
                 break;
             }
 
             cut.end = end;
             cut.by_size += u64::from(is_excess);
             cut.by_age += u64::from(!is_excess);
-            for consumer in record
-                .messages
-                .into_iter()
-                .flat_map(|message| message.consumers)
-            {
+            let consumers = match record {
+                Some(record) => record
+                    .messages
+                    .into_iter()
+                    .flat_map(|message| message.consumers)
+                    .collect(),
+                // An unreadable record may have a message for every reader.
+                None => readers.clone(),
+            };
+            for consumer in consumers {
                 cut.messages.entry(consumer).or_default().push(end);
             }
         }
@@ -216,20 +268,32 @@ impl Cut {
         let mut losses = Vec::new();
         let mut tail = shard.tail(term)?;
         tail.trimmed = tail.trimmed.max(self.end);
-        for (consumer, backlog) in &mut tail.backlogs {
-            let messages = self.messages.get(consumer).into_iter().flatten();
-            let lost = messages.filter(|end| **end > backlog.taken).count() as u64;
-            losses.extend((lost > 0).then(|| (consumer.clone(), lost)));
+        for (consumer, ends) in &self.messages {
+            if let Some(backlog) = tail.backlogs.get(consumer.reader()) {
+                let lost = ends.iter().filter(|end| **end > backlog.taken).count();
+                losses.push((consumer, lost as u64));
+            }
+        }
+        for backlog in tail.backlogs.values_mut() {
             backlog.taken = backlog.taken.max(self.end);
         }
         drop(tail);
 
         for (consumer, lost) in losses {
-            counter!(UNDELIVERED).increment(lost);
-            if let Some(consumers) = shard.common.change_consumers.get() {
-                consumers.record_loss(&consumer, lost);
-            }
+            shard.common.record_log_loss(consumer, lost);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shard_limit;
+
+    #[test]
+    fn a_busy_shard_uses_the_free_space_and_the_largest_logs_shrink_first() {
+        assert_eq!(shard_limit(vec![1_400, 0, 50, 50], 400), u64::MAX);
+        assert_eq!(shard_limit(vec![1_600, 0, 50, 50], 400), 1_300);
+        assert_eq!(shard_limit(vec![900, 800, 50, 50], 400), 650);
     }
 }

@@ -17,7 +17,7 @@ const FORMAT: u8 = 1;
 pub(super) const IDENTITY: &[u8] = b"i";
 /// Holds the offset up to which records are deleted.
 pub(super) const TRIMMED: &[u8] = b"b";
-/// Precedes a consumer with a backlog. The row holds the offset that the consumer has confirmed.
+/// Precedes a consumer with a backlog. The row holds its [`Checkpoint`].
 const CONSUMERS: &[u8] = b"c";
 const ROWS_PER_SCAN: usize = 16;
 
@@ -26,13 +26,25 @@ pub(super) struct Identity {
     pub(super) id: LogId,
     /// Every repair and recovery raises this number in the shard, which ends the identity.
     pub(super) skipped_versions: u64,
+    /// Messages up to `previous_end` keep this ID, because a spool may already have them.
+    pub(super) previous_id: LogId,
+    pub(super) previous_end: u64,
+}
+
+/// The stored offsets of a consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    /// Messages up to here depend on no spool.
+    pub(super) confirmed: u64,
+    /// Messages up to here are spooled, and their rules have finished.
+    pub(super) finished: u64,
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>, Refused> {
     codec::encode(FORMAT, value).map_err(|_too_large| Refused::TooLarge)
 }
 
-fn decode<T: DeserializeOwned>(rows: Rows<'_>, bytes: &[u8]) -> Result<T, Refused> {
+pub(super) fn decode<T: DeserializeOwned>(rows: Rows<'_>, bytes: &[u8]) -> Result<T, Refused> {
     codec::decode(FORMAT, bytes).map_err(|why| rows.unreadable(&why))
 }
 
@@ -50,7 +62,7 @@ pub(super) fn consumer_key(consumer: &Consumer) -> Result<Vec<u8>, Refused> {
 }
 
 /// Needs no pagination, because the catalog limits the number of sinks and rules.
-pub(super) fn consumers(rows: Rows<'_>) -> Result<Vec<(Consumer, u64)>, Refused> {
+pub(super) fn consumers(rows: Rows<'_>) -> Result<Vec<(Consumer, Checkpoint)>, Refused> {
     let found = rows.scan(Table::Change, CONSUMERS, None, usize::MAX)?;
     let found = found.iter().map(|(key, value)| {
         let consumer = key.strip_prefix(CONSUMERS).unwrap_or_default();
@@ -105,12 +117,17 @@ impl<'a> Scanner<'a> {
 
     /// Returns the next record and its end.
     pub(super) fn next_record(&mut self) -> Result<Option<(u64, ChangeRecord)>, Refused> {
+        let next = self.next_encoded()?;
+        next.map(|(end, bytes)| Ok((end, decode(self.rows, &bytes)?)))
+            .transpose()
+    }
+
+    /// For readers that must pass a record that they cannot decode.
+    pub(super) fn next_encoded(&mut self) -> Result<Option<(u64, Vec<u8>)>, Refused> {
         while self.ready.is_empty() && !self.is_exhausted {
             self.scan()?;
         }
-        let next = self.ready.pop_front();
-        next.map(|(end, bytes)| Ok((end, decode(self.rows, &bytes)?)))
-            .transpose()
+        Ok(self.ready.pop_front())
     }
 
     fn scan(&mut self) -> Result<(), Refused> {

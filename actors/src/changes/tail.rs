@@ -12,11 +12,11 @@ use std::{
 use metrics::Counter;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 use umbel_core::{
     changes::{ChangeRecord, Consumer, LogId, Position},
     cluster::Release,
-    ids::{ShardId, Term},
+    ids::{ClientId, ShardId, Term},
     time::Timestamp,
 };
 use umbel_storage::{Receipt, Table, Write, change_log};
@@ -85,6 +85,8 @@ pub(super) struct Tail {
 impl Tail {
     fn load(shard: &Shard, term: Term) -> Result<Self, Refused> {
         let stored = shard.rows();
+        let trimmed = rows::get(stored, rows::TRIMMED)?.unwrap_or(0);
+        let end = rows::find_end(stored, trimmed)?;
         let skipped_versions = stored.skipped_versions()?;
         let stored_identity: Option<Identity> = rows::get(stored, rows::IDENTITY)?;
         let identity = stored_identity
@@ -92,13 +94,22 @@ impl Tail {
             .unwrap_or_else(|| Identity {
                 id: LogId(RandomState::new().hash_one(term)),
                 skipped_versions,
+                previous_id: stored_identity.unwrap_or_default().id,
+                previous_end: stored_identity.map_or(0, |_| end),
             });
 
-        let trimmed = rows::get(stored, rows::TRIMMED)?.unwrap_or(0);
-        let end = rows::find_end(stored, trimmed)?;
         let backlogs = rows::consumers(stored)?
             .into_iter()
-            .map(|(consumer, confirmed)| (consumer, Backlog::new(confirmed.max(trimmed), end)));
+            .map(|(consumer, saved)| {
+                (
+                    consumer,
+                    Backlog::new(
+                        saved.confirmed.max(trimmed),
+                        saved.finished.max(trimmed),
+                        end,
+                    ),
+                )
+            });
         Ok(Self {
             term: Some(term),
             identity,
@@ -166,6 +177,24 @@ impl Shard {
         Ok(self.tail(term)?.is_on(self))
     }
 
+    /// Whether the log had begun when a client's change was decided.
+    pub(crate) fn has_logged(
+        &self,
+        term: Term,
+        client: &ClientId,
+        at: Timestamp,
+    ) -> Result<bool, Refused> {
+        let tail = self.tail(term)?;
+        if tail.trimmed > 0 || !tail.is_on(self) {
+            return Ok(tail.is_on(self));
+        }
+        drop(tail);
+
+        // A record is slightly younger than its decision. An unreadable one causes at most a duplicate.
+        let first = rows::Scanner::new(self.rows(), 0).next_record();
+        Ok(matches!(first, Ok(Some((_, record))) if record.at <= at || record.client == *client))
+    }
+
     /// Proposes the writes of a device together with their records.
     pub(crate) fn propose_logged(
         self: &Arc<Self>,
@@ -184,7 +213,10 @@ impl Shard {
         }
         let encoded: Vec<_> = records.iter().map(rows::encode).collect::<Result<_, _>>()?;
         let messages = records.iter().flat_map(|record| &record.messages);
-        let consumers: BTreeSet<_> = messages.flat_map(|message| &message.consumers).collect();
+        let consumers: BTreeSet<_> = messages
+            .flat_map(|message| &message.consumers)
+            .map(Consumer::reader)
+            .collect();
 
         let mut tail = self.tail(term)?;
         let committed = tail.frontier.highest;
@@ -195,11 +227,12 @@ impl Shard {
         writes.extend(tail.identity_write()?);
         for consumer in consumers {
             let backlog = tail.backlogs.entry(consumer.clone());
-            let backlog = backlog.or_insert_with(|| Backlog::new(committed, end));
+            let backlog = backlog.or_insert_with(|| Backlog::new(committed, committed, end));
             backlog.end = end;
+            backlog.saved_at = Instant::now();
             writes.push(rows::put(
                 &rows::consumer_key(consumer)?,
-                &backlog.confirmed,
+                &backlog.checkpoint,
             )?);
             backlog.start_delivery(self, term, consumer);
         }
@@ -255,7 +288,8 @@ impl Append {
         if !tail.backlogs.is_empty() {
             log.committed.notify_waiters();
         }
-        if tail.bytes() > shard.log_bytes_max() {
+        let step = shard.common.log_check_bytes();
+        if self.start / step != self.end / step {
             shard.common.change_log_full.notify_one();
         }
     }

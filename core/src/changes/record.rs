@@ -151,6 +151,8 @@ pub struct LoggedMessage {
 }
 
 impl LoggedMessage {
+    /// The MQTT 5 user property with the ID of a logged message, or of a rule's result for one.
+    pub const ID_PROPERTY: &str = "umbel-id";
     /// The least distance between the offsets of two messages. Every stored message is longer.
     pub const SPACING: u64 = 48;
 

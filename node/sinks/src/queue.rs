@@ -22,7 +22,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use self::receipt::{Flushed, Receipt, RecordState};
+use self::receipt::{Flushed, OnReject, Receipt, RecordState};
 use crate::{
     host::{DiskHeadroom, Host},
     record::{Record, StoredDeadLetter},
@@ -64,6 +64,8 @@ pub(crate) struct Queue {
 struct Pending {
     frames: Vec<u8>,
     records: u64,
+    /// The starts of the frames with [`OnReject::Retry`].
+    retried: Vec<usize>,
     flushed: watch::Sender<Option<Flushed>>,
 }
 
@@ -115,18 +117,30 @@ impl Queue {
     /// Buffers the record that `write` appends. Never blocks: records over a limit are dropped and
     /// counted.
     pub(crate) fn push(self: &Arc<Self>, write: impl FnOnce(&mut Vec<u8>)) -> Receipt {
+        self.push_with(OnReject::CountLoss, write)
+    }
+
+    pub(crate) fn push_with(
+        self: &Arc<Self>,
+        on_reject: OnReject,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) -> Receipt {
         Receipt {
-            state: self.buffer(write),
+            on_reject,
+            state: self.buffer(on_reject, write),
             queue: Arc::clone(self),
         }
     }
 
-    fn buffer(&self, write: impl FnOnce(&mut Vec<u8>)) -> RecordState {
+    fn buffer(&self, on_reject: OnReject, write: impl FnOnce(&mut Vec<u8>)) -> RecordState {
         let mut pending = self.pending.lock();
         let before = pending.frames.len();
         if before >= PENDING_BYTES_MAX {
             drop(pending);
-            self.stats.lost(LossReason::DiskSlow, 1);
+            self.stats.lost(
+                LossReason::DiskSlow,
+                u64::from(on_reject == OnReject::CountLoss),
+            );
             let mut record = Vec::new();
             write(&mut record);
             return RecordState::Rejected(record);
@@ -140,6 +154,9 @@ impl Queue {
         }
 
         pending.records += 1;
+        if on_reject == OnReject::Retry {
+            pending.retried.push(before);
+        }
         let range = before + frame::OVERHEAD..pending.frames.len();
         let state = RecordState::Buffered(range, pending.flushed.subscribe());
         drop(pending);
@@ -173,7 +190,7 @@ impl Queue {
             // Take the frames under the store lock, so that concurrent flushes stay in order.
             let mut store = this.store.lock();
             let taken = std::mem::take(&mut *this.pending.lock());
-            let mut unwritten = taken.records;
+            let mut unwritten = taken.records - taken.retried.len() as u64;
             let mut rest = taken.frames.as_slice();
             let written = this.with_locked_spools(&mut store, |spools, room| {
                 unwritten = 0;
@@ -181,7 +198,11 @@ impl Queue {
                 let limit = spools.waiting_limit(limits.bytes_max, room);
                 // The user's overflow policy is for a full spool. A filling disk rejects new records.
                 let when_full = (room == DiskHeadroom::Plenty).then_some(limits.when_full);
-                spools.waiting.append_prefix(&mut rest, limit, when_full)
+                let appended = spools.waiting.append_prefix(&mut rest, limit, when_full);
+                let accepted = taken.frames.len() - rest.len();
+                let retried = taken.retried.iter().filter(|start| **start >= accepted);
+                spools.waiting.uncount_rejected(retried.count() as u64);
+                appended
             });
             this.stats.lost(LossReason::DiskError, unwritten);
             taken.flushed.send_replace(Some(Flushed {

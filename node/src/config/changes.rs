@@ -24,7 +24,7 @@ section!(
         enabled: bool = true,
         /// Maximum age of a change.
         keep: Span = Span(Duration::from_hours(24)),
-        /// Maximum size of the records of all shards. Each shard gets an equal share. A replica stores them in its state and in
+        /// Maximum size of the records of all shards. The largest logs shrink first. A replica stores them in its state and in
         /// its snapshot. Default: 2% of the volume, and at most 256 MiB.
         max_size: Option<Size> = None,
     }

@@ -110,7 +110,7 @@ impl Settled {
         }
     }
 
-    pub(crate) const fn has_retry(&self) -> bool {
+    pub const fn has_retry(&self) -> bool {
         self.retry.is_some()
     }
 

@@ -50,19 +50,31 @@ impl Consumers for LocalConsumers {
         messages: Vec<(RecordId, Message)>,
     ) -> BoxFuture<'a, Confirmation> {
         Box::pin(async move {
-            let sinks = match consumer {
-                Consumer::Sink(name) => {
-                    self.sinks.push_logged(name, &messages).await;
-                    vec![name.clone()]
-                },
-                Consumer::Rule(name) => {
-                    self.rules.apply_logged(name, &messages).await;
-                    self.rules.sinks_to_confirm(name)
-                },
+            let Consumer::Sink(name) = consumer else {
+                return self.rules.apply_logged(messages, |_| true).await;
             };
-            // A spool is on one disk, so only the destination can confirm.
-            Box::new(self.sinks.delivery_check(&sinks)) as Confirmation
+            self.sinks.push_logged(name, &messages).await;
+            Box::new(|| true) as Confirmation
         })
+    }
+
+    fn repeat<'a>(
+        &'a self,
+        consumer: &'a Consumer,
+        messages: Vec<(RecordId, Message)>,
+    ) -> BoxFuture<'a, Confirmation> {
+        match consumer {
+            Consumer::Sink(_) => self.deliver(consumer, messages),
+            Consumer::Rule(_) | Consumer::Rules => Box::pin(self.rules.repeat_logged(messages)),
+        }
+    }
+
+    fn spool_check(&self, consumer: &Consumer) -> Confirmation {
+        let sinks = match consumer {
+            Consumer::Sink(name) => vec![name.clone()],
+            Consumer::Rule(_) | Consumer::Rules => self.rules.sinks_to_confirm(),
+        };
+        Box::new(self.sinks.delivery_check(&sinks))
     }
 
     fn record_loss(&self, consumer: &Consumer, messages: u64) {
@@ -71,6 +83,8 @@ impl Consumers for LocalConsumers {
             Consumer::Rule(name) => self
                 .rules
                 .record_log_loss(name, messages, self.clock.shared()),
+            // The rule is unknown, so only the metric of the log counts the loss.
+            Consumer::Rules => {},
         }
     }
 }

@@ -17,10 +17,10 @@ use super::RuleEngine;
 
 pub(super) const REPUBLISH: &str = "RepublishAction";
 pub(super) const SINK: &str = "SinkAction";
-const STOPPING: &str = "the node is stopping";
+pub(super) const STOPPING: &str = "the node is stopping";
 
 /// A failure, and its retry if another attempt can succeed.
-type Failed = (Failure, Option<Settled>);
+pub(super) type Failed = (Failure, Option<Settled>);
 pub(super) type Started = BoxFuture<'static, Result<(), Failed>>;
 
 impl RuleEngine {

@@ -1,12 +1,16 @@
-//! Runs a rule on messages from the change log. Each rule has its own position there.
+//! Runs the rules on messages from the change log, in the order of the log.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::FutureExt as _;
+use tokio::{task::consume_budget, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+use umbel_actors::changes::Confirmation;
 use umbel_core::{
     changes::RecordId,
     ids::Name,
     message::Message,
+    rules::Rule,
     streams::{Author, Publisher},
     time::Timestamp,
 };
@@ -17,8 +21,17 @@ use super::{
     run::{Run, settle_all},
 };
 
-/// Messages in flight for one rule and shard. Fewer than one target device accepts.
-const CONCURRENCY: usize = 64;
+/// The memory of this node's unfinished runs. At this limit, further messages wait in the log.
+pub(super) const UNFINISHED_BYTES_MAX: u32 = 32 << 20;
+/// The memory of a run, without its payload.
+const RUN_BYTES: usize = 4096;
+/// After this many unfinished runs, a batch waits briefly, so that it does not flood its targets.
+const BURST: usize = 64;
+const BURST_TIMEOUT: Duration = Duration::from_millis(50);
+
+fn writes_only_to_sinks(rule: &Rule) -> bool {
+    rule.actions.iter().all(|action| action.sink.is_some())
+}
 
 impl RuleEngine {
     pub(crate) fn matching(&self, topic: &str) -> Vec<Name> {
@@ -30,44 +43,68 @@ impl RuleEngine {
         self.rules.load().by_name.get(name.as_str()).cloned()
     }
 
-    pub(crate) async fn apply_logged(&self, name: &Name, messages: &[(RecordId, Message)]) {
-        let Some(broker) = self.broker.upgrade() else {
-            return;
-        };
-        for batch in messages.chunks(CONCURRENCY) {
-            let mut runs = Vec::with_capacity(batch.len());
-            for (id, message) in batch {
-                // The rule may have changed since the commit.
-                let mut rules = self.rules.load().matching(&message.topic);
-                rules.retain(|active| active.name == *name);
+    /// Starts the runs in order. A run that retries an action delays no other message.
+    pub(crate) async fn apply_logged(
+        &self,
+        messages: Vec<(RecordId, Message)>,
+        is_selected: fn(&Rule) -> bool,
+    ) -> Confirmation {
+        let mut unfinished = Vec::new();
+        for (id, message) in messages {
+            consume_budget().await;
+            let bytes = u32::try_from(RUN_BYTES + message.payload.len()).unwrap_or(u32::MAX);
+            let permit = Arc::clone(&self.logged_bytes)
+                .acquire_many_owned(bytes.min(UNFINISHED_BYTES_MAX))
+                .await;
+            let Some(broker) = self.broker.upgrade() else {
+                return Box::new(|| false);
+            };
 
-                let author = Author::Unverified;
-                let run = Run::new(
-                    Cow::Borrowed(message),
-                    Publisher::of(message, author),
-                    rules,
-                );
-                let attempt = settle_all(run.with_record(id.derive(name.as_str())).start(self));
-                runs.push(broker.settle_with_retries(attempt, message, author));
-                tokio::task::consume_budget().await;
+            let mut rules = self.rules.load().matching(&message.topic);
+            rules.retain(|active| is_selected(&active.rule));
+            let publisher = Publisher::of(&message, Author::Unverified);
+            let pending = Run::new(Cow::Borrowed(&message), publisher, rules)
+                .with_record(id)
+                .start(self);
+            let mut run = Box::pin(async move {
+                let _permit = permit;
+                // The run has counted its failures.
+                let _outcome = broker
+                    .settle_with_retries(settle_all(pending), &message, Author::Unverified)
+                    .await;
+            });
+
+            if run.as_mut().now_or_never().is_none() {
+                let mut task = AbortOnDropHandle::new(tokio::spawn(run));
+                if unfinished.len() % BURST == BURST - 1 {
+                    let _elapsed = timeout(BURST_TIMEOUT, &mut task).await;
+                }
+                unfinished.push(task);
             }
-            // The runs have counted their failures.
-            join_all(runs).await;
         }
+        Box::new(move || unfinished.iter().all(AbortOnDropHandle::is_finished))
     }
 
-    /// Returns no sinks for a rule that also republishes. A failover during an outage of the sink
-    /// would repeat all its republishes since the start of the outage.
-    pub(crate) fn sinks_to_confirm(&self, name: &Name) -> Vec<Name> {
-        let sinks = |active: Arc<ActiveRule>| {
-            active
-                .rule
-                .actions
-                .iter()
-                .map(|action| action.sink.clone())
-                .collect::<Option<_>>()
-        };
-        self.active(name).and_then(sinks).unwrap_or_default()
+    /// Replaces the results in a spool that may be lost. Skips a rule that also republishes, because
+    /// it would repeat all its republishes since the start of the sink's outage.
+    pub(crate) async fn repeat_logged(&self, messages: Vec<(RecordId, Message)>) -> Confirmation {
+        self.apply_logged(messages, writes_only_to_sinks).await
+    }
+
+    /// Returns the sinks to which [`Self::repeat_logged`] can write.
+    pub(crate) fn sinks_to_confirm(&self) -> Vec<Name> {
+        let rules = self.rules.load();
+        let mut sinks = Vec::new();
+        for rule in rules.by_name.values().map(|active| &active.rule) {
+            let reads_changes = rule
+                .filter
+                .as_ref()
+                .is_some_and(|filter| filter.as_str().starts_with("$aws/"));
+            if reads_changes && writes_only_to_sinks(rule) {
+                sinks.extend(rule.actions.iter().filter_map(|action| action.sink.clone()));
+            }
+        }
+        sinks
     }
 
     pub(crate) fn record_log_loss(&self, name: &Name, messages: u64, now: Timestamp) {

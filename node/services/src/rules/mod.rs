@@ -5,6 +5,7 @@ mod backlog;
 mod fan_out;
 mod logged;
 mod run;
+mod shadow_writes;
 mod status;
 
 use std::{
@@ -93,6 +94,9 @@ pub struct RuleEngine {
     device_reactions: RateLimiter,
     fan_out: Mutex<FanOut>,
     backlog: Arc<Backlog>,
+    /// The shadow requests of logged runs, by target device.
+    shadow_writes: Arc<Backlog>,
+    logged_bytes: Arc<Semaphore>,
     rule_threads: Arc<Semaphore>,
     /// Separate from `rule_threads`, so that tests delay no messages.
     test_thread: Arc<Semaphore>,
@@ -154,6 +158,8 @@ impl RuleEngine {
             device_reactions: RateLimiter::new(DEVICE_REACTIONS_PER_MINUTE),
             fan_out: Mutex::default(),
             backlog: Arc::default(),
+            shadow_writes: Arc::default(),
+            logged_bytes: Arc::new(Semaphore::new(logged::UNFINISHED_BYTES_MAX as usize)),
             rule_threads: Arc::new(Semaphore::new(threads.clamp(1, RULE_THREADS_MAX))),
             test_thread: Arc::new(Semaphore::new(1)),
             test_queue: Semaphore::new(TESTS_MAX),

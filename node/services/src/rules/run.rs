@@ -44,6 +44,8 @@ struct Step<'a> {
     trace_id: OnceCell<u128>,
     /// If set, the step runs only the error action, with this payload.
     error: Option<Bytes>,
+    /// Gives the results of a logged change the same IDs in every run.
+    record: Option<RecordId>,
 }
 
 pub(super) struct Run<'a> {
@@ -56,8 +58,6 @@ struct RunState<'a> {
     /// The publisher's connection, which may close while the run waits.
     connection: Option<(String, IpAddr)>,
     cause_id: Option<u64>,
-    /// Gives the results of a logged change the same IDs in every run.
-    record: Option<RecordId>,
     /// The length of the chain when the run began. It is positive after a shadow.
     earlier_rules: usize,
     /// The run began with a message of the cluster that has no known cause.
@@ -97,6 +97,7 @@ impl<'a> Step<'a> {
             provenance: Provenance::default(),
             trace_id: OnceCell::new(),
             error: None,
+            record: None,
         }
     }
 
@@ -150,7 +151,6 @@ impl<'a> Run<'a> {
             cause_id: step.message.cause.as_ref().map(|cause| cause.id),
             earlier_rules: step.chain().len(),
             is_untraced: step.message.publisher.is_none() && step.message.cause.is_none(),
-            record: None,
             republishes: 0,
             waiting: VecDeque::new(),
             pending: Vec::new(),
@@ -159,7 +159,7 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn with_record(mut self, id: RecordId) -> Self {
-        self.state.record = Some(id);
+        self.step.record = Some(id);
         self
     }
 
@@ -241,7 +241,6 @@ impl<'a> Run<'a> {
                 publisher: state.publisher.into_owned(),
                 connection: engine.connection(&message),
                 cause_id: state.cause_id,
-                record: state.record,
                 earlier_rules: state.earlier_rules,
                 is_untraced: state.is_untraced,
                 republishes: state.republishes,
@@ -254,6 +253,7 @@ impl<'a> Run<'a> {
                 provenance: step.provenance,
                 trace_id: step.trace_id,
                 error: step.error,
+                record: step.record,
             },
         }
     }

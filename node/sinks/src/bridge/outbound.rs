@@ -16,6 +16,7 @@ use rumqttc::{
 use rustls::ClientConfig;
 use tokio::time::timeout;
 use umbel_core::{
+    changes::LoggedMessage,
     ids::Name,
     sinks::{Bridge, Mapping},
 };
@@ -98,10 +99,17 @@ impl Outbound {
         if left.is_some_and(|left| left.is_zero()) {
             return Err(Outcome::Skipped);
         }
-        let mut said = message.properties.as_deref().cloned().unwrap_or_default();
-        said.user.push((VIA.to_owned(), self.cluster.clone()));
+        let mut forwarded = message.properties.as_deref().cloned().unwrap_or_default();
+        forwarded.user.push((VIA.to_owned(), self.cluster.clone()));
+        if record.id.is_logged() {
+            forwarded
+                .user
+                .push((LoggedMessage::ID_PROPERTY.to_owned(), record.id.to_string()));
+        }
         if record.is_late {
-            said.user.push(("umbel-late".to_owned(), "true".to_owned()));
+            forwarded
+                .user
+                .push(("umbel-late".to_owned(), "true".to_owned()));
         }
         let seconds = |left: Duration| {
             left.as_millis()
@@ -110,12 +118,12 @@ impl Outbound {
                 .unwrap_or(u32::MAX)
         };
         let properties = PublishProperties {
-            payload_format_indicator: said.payload_is_utf8.map(u8::from),
+            payload_format_indicator: forwarded.payload_is_utf8.map(u8::from),
             message_expiry_interval: left.map(seconds),
-            response_topic: said.response_topic,
-            correlation_data: said.correlation_data,
-            user_properties: said.user,
-            content_type: said.content_type,
+            response_topic: forwarded.response_topic,
+            correlation_data: forwarded.correlation_data,
+            user_properties: forwarded.user,
+            content_type: forwarded.content_type,
             ..PublishProperties::default()
         };
         let packet = Publish {

@@ -69,7 +69,7 @@ impl Database {
             // from overwriting each other.
             let is_stamped_here = report.at == report.received_at && self.target.ids.is_none();
             let micros = if is_stamped_here {
-                record.id.number % 1000
+                record.id.sequence() % 1000
             } else {
                 0
             };

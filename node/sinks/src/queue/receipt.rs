@@ -23,10 +23,19 @@ pub(super) struct Flushed {
     pub(super) rejected: Vec<u8>,
 }
 
+/// The consequence of a write that the spool rejects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnReject {
+    CountLoss,
+    /// The sender retries until the spool has the record.
+    Retry,
+}
+
 /// The state of one record.
 pub(crate) struct Receipt {
     pub(super) queue: Arc<Queue>,
     pub(super) state: RecordState,
+    pub(super) on_reject: OnReject,
 }
 
 pub(super) enum RecordState {
@@ -58,7 +67,9 @@ impl Receipt {
 
     fn retry(self) -> Self {
         match &self.state {
-            RecordState::Rejected(record) => self.queue.push(|out| out.extend_from_slice(record)),
+            RecordState::Rejected(record) => self
+                .queue
+                .push_with(self.on_reject, |out| out.extend_from_slice(record)),
             RecordState::Buffered(..) | RecordState::TooLarge => self,
         }
     }

@@ -250,3 +250,15 @@ async fn a_spool_drops_only_as_much_as_the_reserve_needs() {
     *disk.1.lock() = dir.path().into();
     assert_eq!(write(&queue, 0).await, (43, 7));
 }
+
+#[tokio::test]
+async fn a_rejected_record_that_the_change_log_retries_is_not_a_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let (disk, queue) = queue(dir.path());
+    *disk.0.lock() = Some(0);
+    let receipt = queue.push_with(OnReject::Retry, |out| out.resize(out.len() + (2 << 20), 0));
+    queue.flush().await;
+
+    assert!(receipt::wait_for_all(vec![receipt]).await.is_err());
+    assert_eq!(queue.stats.status().dropped, 0);
+}

@@ -20,6 +20,15 @@ impl RecordId {
     pub(crate) const fn is_logged(self) -> bool {
         self.number & LOGGED != 0
     }
+
+    /// A number that grows in small steps. The number of a logged record is a byte offset.
+    pub(crate) const fn sequence(self) -> u64 {
+        if self.is_logged() {
+            (self.number & !LOGGED) / changes::LoggedMessage::SPACING
+        } else {
+            self.number
+        }
+    }
 }
 
 impl From<changes::RecordId> for RecordId {

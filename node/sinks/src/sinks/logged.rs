@@ -8,8 +8,12 @@ use std::{
 use tokio::time::sleep;
 use umbel_core::{changes, ids::Name, message::Message};
 
-use super::Sinks;
-use crate::{queue::receipt::wait_for_all, record::put_message, stats::LossReason};
+use super::{SEPARATOR, Sinks};
+use crate::{
+    queue::receipt::{OnReject, wait_for_all},
+    record::put_message,
+    stats::LossReason,
+};
 
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -26,13 +30,38 @@ impl Sinks {
         matching.map(|(name, _)| name.clone()).collect()
     }
 
+    fn is_defined(&self, sink: &Name) -> bool {
+        let prefix = format!("{sink}{SEPARATOR}");
+        self.folders
+            .lock()
+            .iter()
+            .any(|folder| folder.starts_with(&prefix))
+    }
+
     /// Retries until the spool has the messages, or the sink is deleted.
     pub async fn push_logged(&self, sink: &Name, messages: &[(changes::RecordId, Message)]) {
-        let Ok(queue) = self.queue(sink) else { return };
-        let receipts = messages
-            .iter()
-            .map(|(id, message)| queue.push(|out| put_message(out, (*id).into(), message)))
-            .collect();
+        let queue = loop {
+            match self.queue(sink) {
+                Ok(queue) => break queue,
+                // This node cannot read the definition, so the messages stay in the log.
+                Err(_) if self.is_defined(sink) => sleep(RETRY_DELAY).await,
+                Err(_) => return,
+            }
+        };
+        let mut receipts = Vec::new();
+        for (id, message) in messages {
+            // The topics may have changed since the commit.
+            let is_selected = self
+                .all
+                .read()
+                .get(sink)
+                .is_some_and(|running| running.sink.accepts_topic(&message.topic));
+            if is_selected {
+                receipts.push(queue.push_with(OnReject::Retry, |out| {
+                    put_message(out, (*id).into(), message)
+                }));
+            }
+        }
 
         let mut written = wait_for_all(receipts);
         while let Err(retry) = written.await

@@ -181,6 +181,13 @@ impl Spool {
         Ok(())
     }
 
+    /// Removes records from the losses of the last append, because their sender retries them.
+    pub(crate) fn uncount_rejected(&mut self, records: u64) {
+        let unwritten = records.min(self.losses.unwritten);
+        self.losses.unwritten -= unwritten;
+        self.losses.for_room = self.losses.for_room.saturating_sub(records - unwritten);
+    }
+
     fn write(
         &mut self,
         frames: &[u8],

@@ -18,8 +18,9 @@ use crate::{
     packet::Publish,
     reason::ReasonCode,
 };
-use umbel_actors::{PublishAdmission, PublishTurn};
+use umbel_actors::{PublishAdmission, PublishTurn, Refused};
 use umbel_core::{
+    changes::LoggedMessage,
     ids::{ClientId, DeviceId, SessionEpoch},
     message::{Message, Qos},
     shadow::{Origin, Request},
@@ -187,6 +188,9 @@ impl Connections {
             };
             match asked.await {
                 Ok(()) => Outcome::Done,
+                Err(FleetError::Rejected(
+                    Refused::TooManyInFlight | Refused::Overloaded | Refused::StorageFull,
+                )) if message.is_retried => Outcome::QuotaExceeded,
                 Err(FleetError::Rejected(why)) => {
                     // Report to operators: the acknowledgment signals success, and many clients
                     // check nothing else.
@@ -253,13 +257,18 @@ impl Connections {
 struct ShadowRequestSource {
     client: Option<ClientId>,
     topic: String,
+    /// A rule made the request from a logged change, and retries a temporary rejection.
+    is_retried: bool,
 }
 
 impl ShadowRequestSource {
     fn of(message: &Message) -> Self {
+        let mut properties = message.properties.iter().flat_map(|all| &all.user);
         Self {
             client: message.publisher.clone(),
             topic: message.topic.clone(),
+            is_retried: message.cause.is_some()
+                && properties.any(|(name, _)| name == LoggedMessage::ID_PROPERTY),
         }
     }
 

@@ -5,6 +5,7 @@ use std::{borrow::Cow, future::ready, sync::Arc};
 use bytes::Bytes;
 use tokio::time::Instant;
 use umbel_core::{
+    changes::{LoggedMessage, RecordId},
     ids::Name,
     message::{Cause, Message},
     rules::{Action, Input, Target, error_payload},
@@ -29,6 +30,14 @@ pub(super) struct Firing<'a> {
     pub(super) engine: &'a RuleEngine,
     pub(super) step: &'a Step<'a>,
     pub(super) active: &'a Arc<ActiveRule>,
+}
+
+impl Firing<'_> {
+    /// Depends on no other rule, so that a repeat with fewer rules has the same IDs.
+    fn result_id(self, action: usize) -> Option<RecordId> {
+        let record = self.step.record?;
+        Some(record.derive(&format!("{}/{action}", self.active.name)))
+    }
 }
 
 impl RunState<'_> {
@@ -60,7 +69,11 @@ impl RunState<'_> {
                 Ok(()) => actions
                     .iter()
                     .zip(targets)
-                    .map(|(action, target)| self.act(firing, action, target, payload.clone()))
+                    .enumerate()
+                    .map(|(index, (action, target))| {
+                        let record = firing.result_id(index);
+                        self.act(firing, action, target, payload.clone(), record)
+                    })
                     .collect(),
                 Err(error) => vec![reject("Loop", &step.message.topic, error)],
             },
@@ -110,6 +123,7 @@ impl RunState<'_> {
                 let publisher = self.publisher.clone().into_owned();
                 let mut run = Run::new(message, publisher, [Arc::clone(active)].into());
                 run.step.provenance.clone_from(&step.provenance);
+                run.step.record = step.record.map(|id| id.derive("error"));
                 run.state.is_untraced = self.is_untraced;
                 (engine, Box::new(run))
             });
@@ -140,6 +154,7 @@ impl RunState<'_> {
         action: &Action,
         target: Result<Target, String>,
         payload: Bytes,
+        record: Option<RecordId>,
     ) -> Started {
         let original = &firing.step.message;
         let started = target.and_then(|target| {
@@ -150,13 +165,12 @@ impl RunState<'_> {
             let mut message =
                 Message::from_cluster(topic, payload, action.qos, original.received_at);
             let Some(sink) = &action.sink else {
-                return self.republish(firing, message, &provenance);
+                return self.republish(firing, message, &provenance, record);
             };
             message.publisher.clone_from(&original.publisher);
-            self.record = self.record.map(|id| id.derive(sink.as_str()));
             firing
                 .engine
-                .send_to_sink(sink, &firing.active.name, &message, self.record)
+                .send_to_sink(sink, &firing.active.name, &message, record)
         });
         started.unwrap_or_else(|error| match &action.sink {
             Some(sink) => reject(SINK, sink.as_str(), error),
@@ -169,6 +183,7 @@ impl RunState<'_> {
         firing: Firing<'_>,
         mut message: Message,
         provenance: &Provenance,
+        record: Option<RecordId>,
     ) -> Result<Started, String> {
         let Firing {
             engine,
@@ -179,6 +194,12 @@ impl RunState<'_> {
         let is_ingest = parse_basic_ingest(&message.topic).is_some();
         if self.is_untraced && !is_ingest && message.topic.starts_with('$') {
             Self::limit_untraced(firing, &message.topic)?;
+        }
+        if let Some(record) = record {
+            let properties = message.properties.get_or_insert_default();
+            properties
+                .user
+                .push((LoggedMessage::ID_PROPERTY.to_owned(), record.to_string()));
         }
         message.publisher = Some(engine.publisher.clone());
         message.cause = Some(Arc::new(Cause {
@@ -201,6 +222,7 @@ impl RunState<'_> {
             if !rules.is_empty() {
                 let mut next = Step::new(Cow::Owned(message.clone()), rules);
                 next.provenance.clone_from(provenance);
+                next.record = record;
                 self.waiting.push_back(next);
                 if is_ingest {
                     return Ok(Box::pin(ready(Ok(()))));
@@ -208,7 +230,12 @@ impl RunState<'_> {
             }
         }
 
-        engine.publish(message, self.effective_publisher(firing), provenance)
+        let publisher = self.effective_publisher(firing);
+        if record.is_some() {
+            engine.publish_logged(message, publisher, provenance)
+        } else {
+            engine.publish(message, publisher, provenance)
+        }
     }
 
     /// The permissions that a device from the payload needs. The check starts when `any_device` can be stored.
