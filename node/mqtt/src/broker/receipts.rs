@@ -110,6 +110,8 @@ struct ShardReceipts {
     /// The term in which the shard was loaded.
     term: Term,
     entries: BTreeMap<Key, Entry>,
+    /// Entries for a single session, as in a shared subscription, that are not known to be committed.
+    unconfirmed: BTreeMap<Key, u64>,
     sources: BTreeMap<Source, Usage>,
     free: VecDeque<u16>,
 }
@@ -139,9 +141,13 @@ impl ShardReceipts {
         usage.keys.push_back(row.key());
         usage.sessions += entry.session_count;
         self.entries.insert(row.key(), entry);
+        if let &[session] = row.receipt.sessions.as_slice() {
+            self.unconfirmed.insert(row.key(), session);
+        }
     }
 
     fn confirm(&mut self, row: ReceiptRow) {
+        self.unconfirmed.remove(&row.key());
         if let Some(entry) = self.entries.get_mut(&row.key()) {
             entry.committed = row.receipt.sessions;
         }
@@ -149,6 +155,7 @@ impl ShardReceipts {
 
     /// Frees the slot of a rejected proposal, so that retries at a busy shard evict nothing.
     fn release(&mut self, row: &ReceiptRow) {
+        self.unconfirmed.remove(&row.key());
         if let Some(usage) = self.sources.get_mut(&row.receipt.source())
             && let Some(index) = usage.keys.iter().rposition(|key| *key == row.key())
             && let Some(entry) = self.entries.remove(&row.key())
@@ -163,6 +170,7 @@ impl ShardReceipts {
     fn evict(&mut self, size: fn(&Usage) -> usize) -> Option<u16> {
         let usage = self.sources.values_mut().max_by_key(|usage| size(usage))?;
         let (origin, slot) = usage.keys.pop_front()?;
+        self.unconfirmed.remove(&(origin, slot));
         usage.sessions -= self.entries.remove(&(origin, slot))?.session_count;
         Some(slot)
     }
@@ -202,6 +210,20 @@ impl Receipts {
         entries
             .flat_map(|(_, entry)| &entry.committed)
             .copied()
+            .collect()
+    }
+
+    /// Returns deletions of the receipts that only this session has, unless they are known to be
+    /// committed. A purge deletes their rows, so a retry must be able to choose another group member.
+    pub(crate) fn delete_unconfirmed(&self, shard: ShardId, client: &ClientId) -> Vec<Write> {
+        let Some(receipts) = self.lock(shard) else {
+            return Vec::new();
+        };
+        receipts
+            .unconfirmed
+            .iter()
+            .filter(|((origin, _), session)| origin.session_hash(client) == **session)
+            .map(|((_, slot), _)| Write::delete(Table::Queue, rows::receipt_key(*slot)))
             .collect()
     }
 
@@ -325,6 +347,26 @@ mod tests {
         }
         assert_eq!(receipts.sessions(SHARD, origin(1, 0)).len(), 1);
         assert!(receipts.sessions(SHARD, origin(1, 1)).is_empty());
+    }
+
+    #[test]
+    fn a_purge_deletes_only_the_unconfirmed_receipts_of_its_session() {
+        let receipts = Receipts::new(1);
+        let [member, other] = ["member", "other"].map(|id| ClientId::parse(id).unwrap());
+        let receipt = DeliveryReceipt {
+            origin: origin(1, 0),
+            is_split: false,
+            sessions: vec![origin(1, 0).session_hash(&member)],
+        };
+        let row = receipts.reserve(SHARD, Term::default(), receipt, drop);
+
+        assert_eq!(receipts.delete_unconfirmed(SHARD, &other), []);
+        assert_eq!(
+            receipts.delete_unconfirmed(SHARD, &member),
+            [Write::delete(Table::Queue, rows::receipt_key(0))]
+        );
+        receipts.settle(SHARD, Term::default(), row.unwrap(), Ok(()));
+        assert_eq!(receipts.delete_unconfirmed(SHARD, &member), []);
     }
 
     #[test]

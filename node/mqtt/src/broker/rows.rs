@@ -19,13 +19,19 @@ use umbel_storage::{
     codec::{self, CodecError},
 };
 
-use super::{delivery::Delivery, mailbox::Options, receipts::ReceiptRow};
+use super::{
+    delivery::Delivery,
+    mailbox::Options,
+    receipts::{Origin, ReceiptRow},
+};
 
 const FORMAT: u8 = 1;
 
 /// Format of a queued message with its shared subscription. The first release cannot read it.
-/// Do not use format 3 for queued messages: development builds wrote it with another layout.
 const FORMAT_SHARED: u8 = 2;
+
+/// Format of a queued message with its origin. It is read, but not written: receipts hold the origin.
+const FORMAT_WITH_ORIGIN: u8 = 3;
 
 /// Format of a retained message with its publisher's epoch. The first release cannot read it.
 const FORMAT_WITH_EPOCH: u8 = 2;
@@ -206,6 +212,10 @@ pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, Cod
                 filter.map(|filter| Box::new(Arc::new(filter).into())),
             )
         },
+        (FORMAT_WITH_ORIGIN, body) => {
+            let (queued, _): (Queued, Origin) = codec::decode_body(body)?;
+            (queued, None)
+        },
         _ => (decoded::<Queued>(bytes)?, None),
     };
     Ok(Delivery {
@@ -332,6 +342,9 @@ mod tests {
         );
         assert_eq!(back.subscription_ids, delivery.subscription_ids);
         assert_eq!(back.share, None);
+
+        let with_origin = hex::decode(format!("03{}fbe803040506", &queued[2..])).unwrap();
+        assert_eq!(*decode_queued(9, &with_origin).unwrap().message, message());
 
         let filter = Filter::parse("$share/g/a", &Limits::default()).expect("valid");
         let shared = Delivery {

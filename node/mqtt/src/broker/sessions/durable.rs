@@ -111,9 +111,13 @@ impl Sessions {
     /// rows that were in flight then.
     pub(crate) fn purge(&self, mailbox: &Mailbox) {
         let prefix = rows::prefix(mailbox.client());
-        let writes = [Table::Subscription, Table::Queue, Table::Inbound]
-            .map(|table| Write::delete_prefix(table, prefix.clone()));
-        let receipt = self.propose_for(mailbox, writes.into());
+        let receipts = &self.common.receipts;
+        let mut writes = receipts.delete_unconfirmed(mailbox.shard(), mailbox.client());
+        for table in [Table::Subscription, Table::Queue, Table::Inbound] {
+            writes.push(Write::delete_prefix(table, prefix.clone()));
+        }
+
+        let receipt = self.propose_for(mailbox, writes);
         if tokio::runtime::Handle::try_current().is_ok() {
             let cleared = start(Box::pin(async move { Outcome::from(receipt.await) }));
             self.clearing.add(mailbox.client(), cleared);
