@@ -6,7 +6,7 @@ const UMBEL = process.env.UMBEL ?? fileURLToPath(new URL('../../../target/debug/
 const MAC = '02005e1000a1';
 const csv = (name: string, text: string) => ({ name, mimeType: 'text/csv', buffer: Buffer.from(text) });
 
-test('metadata is imported and edited, values show with units, and a strike is switched', async ({ page }) => {
+test('metadata is imported and edited, values show with units, and a strike is switched', async ({ page, api }) => {
   await page.goto('/account');
   await expect(page.getByText('Live', { exact: true })).toBeVisible();
   const node = cluster.nodes[1];
@@ -35,8 +35,13 @@ test('metadata is imported and edited, values show with units, and a strike is s
   await page.goto('/controllers/metadata?table=datapoints');
   await page.getByRole('button', { name: 'Edit row 1' }).click();
   await page.getByRole('dialog').getByLabel('label').fill('Temperature');
+  const row = 'controller-metadata/datapoints/1';
+  await api.put(row, { ...(await api.get<object>(row)), realtimechart: 'gauge' });
+  await page.getByRole('button', { name: 'Save' }).click();
+  await expect(page.getByRole('alert')).toContainText('another client changed realtimechart');
   await page.getByRole('button', { name: 'Save' }).click();
   await expect(page.getByRole('cell', { name: 'Temperature' })).toBeVisible();
+  await expect(page.getByRole('cell', { name: 'gauge' })).toBeVisible();
   await expectAccessible(page);
 
   publish('sensor-mode/J1/sensor-1', { data: '01 03 06 09 92' });

@@ -11,6 +11,8 @@
   let result = $state.raw<Schemas['MetadataImported']>();
 
   const send = action(async (dry_run: boolean) => {
+    // The import sends the bytes of the dry run, even if a file changes on disk in between.
+    if (dry_run) files = await Promise.all(files.map(async (file) => new File([await file.arrayBuffer()], file.name)));
     const body = new FormData();
     for (const file of files) body.append('file', file);
     result = undefined;
@@ -22,6 +24,12 @@
     [files, result] = [[...(event.currentTarget.files ?? [])], undefined];
     if (files.length > 0) void send.run(true);
   }
+
+  /** Browsers report no change when the user chooses the same file again after correcting it. */
+  function forget(event: { currentTarget: HTMLInputElement }) {
+    event.currentTarget.value = '';
+    choose(event);
+  }
 </script>
 
 <Card title="Import metadata">
@@ -29,9 +37,16 @@
     <div class="stack">
       <Field
         label="Files"
-        hint="One JSON file with all tables, or one CSV file per table. Imported rows replace rows with the same ID. Other rows are kept."
+        hint="One JSON file with all tables, or one CSV file per table. Imported rows replace rows with the same ID, and a missing column is cleared. Other rows are kept."
       >
-        <input type="file" multiple accept=".json,.csv,.tsv,.txt" disabled={send.pending} onchange={choose} />
+        <input
+          type="file"
+          multiple
+          accept=".json,.csv,.tsv,.txt"
+          disabled={send.pending}
+          onclick={forget}
+          onchange={choose}
+        />
       </Field>
       {#if faults.length > 0}
         <div class="notice bad" role="alert">

@@ -8,7 +8,7 @@
   import { session } from '$lib/session.svelte';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Dialog, Empty, Field, Loaded, Problem } from '$lib/ui';
-  import { METADATA, TABLES, type Row } from './controller';
+  import { cellsOf, METADATA, rebaseCells, TABLES, type Cells, type Row } from './controller';
 
   const DELETE_EFFECTS: Record<string, string> = {
     devices:
@@ -28,23 +28,45 @@
   const columns = $derived(page.value?.columns ?? []);
   const key = $derived(columns[0] ?? 'id');
   const mayWrite = $derived(session.scope('devices', 'write') === '*');
-  let form = $state<{ isNew: boolean; cells: Record<string, string> }>();
+  let form = $state<{ isNew: boolean; base: Cells; cells: Cells }>();
   let deleted = $state<string>();
   let wanted = $state('');
 
   const path = (id: string) => `${METADATA}/${table}/${encodeURIComponent(id.trim())}`;
 
+  // Back can select another table behind an open dialog, where the same ID is another row.
+  $effect(() => {
+    void table;
+    form = undefined;
+    deleted = undefined;
+  });
+
   function edit(row?: Row) {
-    form = { isNew: !row, cells: Object.fromEntries(columns.map((name) => [name, String(row?.[name] ?? '')])) };
+    form = { isNew: !row, base: cellsOf(columns, row), cells: cellsOf(columns, row) };
   }
 
-  const find = action(async () => edit(await request<Row>('GET', path(wanted))));
+  const find = action(async (id: string) => edit(await request<Row>('GET', path(id))));
 
   async function save() {
-    const id = form?.cells[key] ?? '';
-    if (form?.isNew && (await optional(request('GET', path(id)))))
-      throw new Error(`Row ${id} already exists. Choose another ID, or edit that row.`);
-    await request('PUT', path(id), { body: form?.cells });
+    const draft = form;
+    if (!draft) return;
+    const id = draft.cells[key] ?? '';
+    const url = path(id);
+
+    // The route replaces the whole row, and has no precondition.
+    const stored = await optional(request<Row>('GET', url));
+    if (draft.isNew && stored) throw new Error(`Row ${id} already exists. Choose another ID, or edit that row.`);
+    if (!draft.isNew && !stored) throw new Error(`Not saved: another client deleted row ${id}.`);
+    const current = cellsOf(columns, stored);
+    const changed = columns.filter((name) => current[name] !== draft.base[name]);
+    if (changed.length > 0) {
+      draft.cells = rebaseCells(draft.base, draft.cells, current);
+      draft.base = current;
+      const values = changed.map((name) => `${name} to "${current[name]}"`).join(', ');
+      throw new Error(`Not saved: another client changed ${values}. Review the form, and save again.`);
+    }
+
+    await request('PUT', url, { body: draft.cells });
     toast(`Saved row ${id}`);
     page.reload();
   }
@@ -69,11 +91,11 @@
       class="row"
       onsubmit={(event) => {
         event.preventDefault();
-        void find.run();
+        void find.run(wanted);
       }}
     >
       <input class="id" aria-label="Row ID" placeholder="ID" inputmode="numeric" required bind:value={wanted} />
-      <Button type="submit" pending={find.pending}>Edit</Button>
+      <Button type="submit" disabled={!page.value} pending={find.pending}>Edit</Button>
     </form>
     <Button icon="plus" disabled={!page.value} onclick={() => edit()}>New row</Button>
   {/if}
@@ -105,7 +127,7 @@
                       variant="quiet"
                       icon="edit"
                       aria-label="Edit row {row[key]}"
-                      onclick={() => edit(row)}
+                      onclick={() => find.run(String(row[key]))}
                     />
                     {#if session.may('devices', 'delete')}
                       <Button

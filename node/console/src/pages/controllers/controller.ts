@@ -15,6 +15,18 @@ export const METADATA = '/api/v1/controller-metadata';
 
 export type Row = Record<string, string | number | boolean | undefined>;
 
+/** A row as the text of its form. */
+export type Cells = Record<string, string>;
+
+export function cellsOf(columns: string[], row: Row | undefined): Cells {
+  return Object.fromEntries(columns.map((name) => [name, String(row?.[name] ?? '')]));
+}
+
+/** Applies the edits that the user made to `base` to the `current` row. */
+export function rebaseCells(base: Cells, edited: Cells, current: Cells): Cells {
+  return { ...current, ...Object.fromEntries(Object.entries(edited).filter(([name, text]) => text !== base[name])) };
+}
+
 /** A part at a connector that is not a sensor in the metadata, such as `strike-1`. */
 export interface Component {
   name: string;

@@ -1,9 +1,8 @@
 <!-- @component The planned import action for each row. Invalid rows come first. -->
 <script lang="ts">
-  import { LABELS, type Draft, type TextField } from '$lib/device/draft';
   import { count } from '$lib/format';
   import { Button, Card, Status } from '$lib/ui';
-  import type { Sheet } from './sheet';
+  import { savedValues, type Sheet } from './sheet';
 
   let { sheet, existing }: { sheet: Sheet; existing: Set<string> } = $props();
 
@@ -11,12 +10,6 @@
   let first = $state(0);
   const invalid = $derived(sheet.rows.filter((row) => row.error));
   const rows = $derived([...invalid, ...sheet.rows.filter((row) => !row.error)]);
-
-  function values(draft: Draft): string[] {
-    const fields = (Object.keys(LABELS) as TextField[]).filter((field) => draft[field]);
-    const pairs = [...fields.map((field) => [field, draft[field]]), ...draft.tags, ...draft.attributes];
-    return pairs.map((pair) => pair.join(': '));
-  }
 </script>
 
 <p class="notice {invalid.length > 0 ? 'warn' : 'info'}" role="status">
@@ -42,7 +35,7 @@
             <td><Status tone="ok" label="new" /></td>
             <td>
               <div class="row values">
-                {#each values(draft) as text, at (at)}<bdi class="chip truncate" title={text}>{text}</bdi>{/each}
+                {#each savedValues(draft) as text, at (at)}<bdi class="chip truncate" title={text}>{text}</bdi>{/each}
               </div>
             </td>
           {/if}

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { toRegistration } from '$lib/device/draft';
-import { readSheet } from './sheet';
+import { readSheet, savedValues } from './sheet';
 
 const read = (...lines: string[]) => readSheet(lines.map((text, at) => ({ line: at + 1, fields: text.split(';') })));
 
@@ -20,6 +20,19 @@ test('columns are found below a title, in any order and spelling', () => {
     },
   ]);
   expect(notes.join()).toMatch(/header in line 2.*Ignored columns: Name\./);
+});
+
+test('the preview shows the values that the import saves', () => {
+  const { rows } = read('id;site;groups;lat;lng;tags.site;attributes.site', 'a;hq;Floor 1;1,250;0;b;c');
+  expect(rows.flatMap(({ draft }) => savedValues(draft))).toEqual([
+    'site: hq',
+    'lat: 1.25',
+    'lng: 0',
+    'group: Floor',
+    'group: 1',
+    'tags.site: b',
+    'attributes.site: c',
+  ]);
 });
 
 test('a list of IDs needs no header', () => {

@@ -1,5 +1,5 @@
 /** Maps the rows of a CSV file to devices. The node has already handled the encoding, the delimiter and quotes. */
-import { draftErrors, idError, toDraft, type Draft, type TextField } from '$lib/device/draft';
+import { draftErrors, idError, toDraft, toRegistration, type Draft, type TextField } from '$lib/device/draft';
 import { count } from '$lib/format';
 
 export interface CsvRow {
@@ -121,4 +121,20 @@ function readDraft({ fields }: CsvRow, targets: (Target | undefined)[]): Draft {
     else draft[target.list].push([target.name, value]);
   }
   return draft;
+}
+
+/** Lists a row's values as the import sends them. They can differ from the cells: `Floor 1` names two groups. */
+export function savedValues(draft: Draft): string[] {
+  const { groups, tags, attributes, location, ...fields } = toRegistration(draft);
+  const { gps, ...place } = location ?? {};
+  const list = (values: object, prefix = '') =>
+    Object.entries(values).flatMap(([name, value]) =>
+      value === undefined ? [] : `${prefix}${name}: ${String(value)}`,
+    );
+  return [
+    ...list({ ...fields, ...place, ...gps }),
+    ...(groups ?? []).map((name) => `group: ${name}`),
+    ...list(tags ?? {}, 'tags.'),
+    ...list(attributes ?? {}, 'attributes.'),
+  ];
 }
