@@ -4,7 +4,8 @@
   import { partialCount } from '../format';
   import { load } from '../load.svelte';
   import { link } from '../router.svelte';
-  import { Card, Loaded } from '../ui';
+  import { Card, Loaded, Time } from '../ui';
+  import Description from './Description.svelte';
 
   let { name }: { name?: string } = $props();
 
@@ -17,9 +18,7 @@
       <table class="table">
         <thead>
           <tr>
-            <th>Rule</th><th class="num">Messages</th><th class="num">Matches</th><th class="num">Failures</th><th
-              class="wide-only"
-            >
+            <th>Rule</th><th class="num">Messages</th><th class="num">Matches</th><th class="num">Failures</th><th>
               Last failure
             </th>
           </tr>
@@ -28,10 +27,16 @@
           {#each items.filter((rule) => !name || rule.name === name) as rule (rule.name)}
             <tr>
               <th scope="row"><a href={link.resource('rules', rule.name)}>{rule.name}</a></th>
-              {#each [rule.messages, rule.matches, rule.failures] as value, column (column)}<td class="num">
+              {#each [rule.messages, rule.matches] as value, column (column)}<td class="num">
                   {partialCount(value, missing_nodes)}
                 </td>{/each}
-              <td class="wide-only">{rule.last_failure}</td>
+              <td class={['num', { 'bad toned': rule.failures > 0 }]}>{partialCount(rule.failures, missing_nodes)}</td>
+              <td>
+                {#if rule.last_failure}<p>
+                    <Description text={rule.last_failure} />
+                    <span class="muted"><Time at={rule.last_failure_at} /></span>
+                  </p>{/if}
+              </td>
             </tr>
           {:else}
             <tr><td colspan="5" class="muted">No rules</td></tr>

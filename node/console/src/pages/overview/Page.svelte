@@ -90,14 +90,19 @@
     },
     { on: ['catalog'], every: 10 },
   );
+  const rules = load(
+    async (signal) => (session.scope('rules') === '*' ? ok(api.GET('/api/v1/rule-statuses', { signal })) : undefined),
+    { every: 30 },
+  );
 
-  const sources = { devices: fleet, alerts, notifications: deliveries, 'the cluster': cluster, rollouts };
+  const sources = { devices: fleet, alerts, notifications: deliveries, 'the cluster': cluster, rollouts, rules };
   const unknown = $derived(Object.entries(sources).filter(([, source]) => source.error));
   const isLoading = $derived(Object.values(sources).some((source) => source.loading));
   const all = $derived(
     findIssues({
       now: untrack(() => clock.now),
       alerts: alerts.value,
+      rules: rules.value?.items,
       deliveries: deliveries.value,
       fleet: fleet.value,
       cluster: cluster.value,

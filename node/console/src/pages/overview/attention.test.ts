@@ -61,3 +61,11 @@ test('a node that turns clients away is listed with its cause', () => {
     { title: 'Node 2 turns clients away: 12 rejected', detail: 'Cause: a limit is reached.' },
   ]);
 });
+
+test('a rule that fell behind the change log needs attention for a day', () => {
+  const counters = { messages: 9, matches: 9, failures: 3 };
+  const rule = { ...counters, name: 'mirror', last_failure: 'ChangeLog: 3 messages left', last_failure_at: AT };
+  expect(titles({ rules: [rule] })).toEqual(['Rule mirror missed changes']);
+  expect(titles({ rules: [{ ...rule, last_failure_at: '2027-01-29T03:00:00Z' }] })).toEqual([]);
+  expect(titles({ rules: [{ ...rule, last_failure: null }] })).toEqual([]);
+});

@@ -27,6 +27,7 @@ export interface OverviewData {
   alerts?: Schemas['Alerts'];
   /** Newest first. */
   deliveries?: Schemas['Delivery'][];
+  rules?: Schemas['RuleStatus'][];
   fleet?: Schemas['FleetSummary'];
   cluster?: Schemas['Cluster'];
   nodes?: Schemas['Node'][];
@@ -59,6 +60,7 @@ export function findIssues(known: OverviewData): Issue[] {
     ...fleetIssues(known.fleet, alerts),
     ...ruleIssues(known),
     ...channelIssues(known),
+    ...lostChangeIssues(known),
     ...(known.warnings ?? []).map(warningIssue),
     ...quarantineIssues(known.quarantined ?? []),
     ...(known.rollouts ?? [])
@@ -117,6 +119,26 @@ function channelIssues({ deliveries = [], now }: OverviewData): Issue[] {
       href: link.resource('channels', channel),
       button: 'Open channel',
     }));
+}
+
+/** Rules that recently fell behind the change log. No built-in alert covers them. */
+function lostChangeIssues({ rules = [], now }: OverviewData): Issue[] {
+  return rules.flatMap(({ name, last_failure, last_failure_at: since }): Issue[] => {
+    const detail = /^ChangeLog: (.+)/.exec(last_failure ?? '')?.[1];
+    if (!detail || !since || now - Date.parse(since) > UNDELIVERED_MS) return [];
+    const href = link.resource('rules', name);
+    return [
+      {
+        key: `rule ${name}`,
+        tone: 'warn',
+        title: `Rule ${name} missed changes`,
+        detail,
+        since,
+        href,
+        button: 'Open rule',
+      },
+    ];
+  });
 }
 
 function shardIssues(cluster: OverviewData['cluster']): Issue[] {

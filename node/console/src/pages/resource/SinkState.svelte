@@ -56,7 +56,16 @@
           <dt>Delivered</dt>
           <dd>{partialCount(status.delivered, status.missing_nodes)}</dd>
           <dt>Dropped</dt>
-          <dd>{partialCount(status.dropped, status.missing_nodes)}</dd>
+          <dd>
+            <span class={{ 'bad toned': status.dropped > 0 }}>
+              {partialCount(status.dropped, status.missing_nodes)}
+            </span>
+            {#if status.dropped > 0}<p class="muted">
+                The sink lost these records, for example because its spool was full or the change log reached <code>
+                  changes.max_size
+                </code>. The log of the node names the cause.
+              </p>{/if}
+          </dd>
           {#if status.last_error}
             <dt>Last error</dt>
             <dd>
