@@ -20,6 +20,7 @@ test('the device page shows the configuration, and a trace shows the delivery of
 
   // Tests a concurrent write, and a number with more digits than a double can hold.
   await page.getByRole('link', { name: 'Shadows' }).click();
+  await page.getByRole('button', { name: 'Show JSON' }).click();
   await expect(page.locator('.cm-content')).toBeVisible();
   await page.getByRole('textbox', { name: 'Desired' }).fill('{"counter": 9007199254740993, "label": "שער <b>"}');
   await api.patch(SHADOW, { desired: { interval: 7 } });

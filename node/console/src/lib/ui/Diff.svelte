@@ -2,8 +2,9 @@
 <script lang="ts">
   import { differences } from '../diff';
 
-  let { before, after }: { before: unknown; after: unknown } = $props();
-  const rows = $derived(differences(before, after));
+  /** `path` is the dotted path of the values, if they are part of a document. */
+  let { before, after, path }: { before: unknown; after: unknown; path?: string } = $props();
+  const rows = $derived(differences(before, after, path));
 </script>
 
 {#snippet line(sign: string, word: string, tone: string, path: string, value: unknown)}

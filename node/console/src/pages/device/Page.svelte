@@ -13,7 +13,6 @@
   import Details from './Details.svelte';
   import Readings from './Readings.svelte';
   import ConfigurationStatus from './ConfigurationStatus.svelte';
-  import Shadows from './Shadows.svelte';
   import Summary from './Summary.svelte';
   import Timeline from './Timeline.svelte';
 
@@ -75,7 +74,9 @@
         />
         {#key id}
           {#if tab === 'shadows'}
-            <Shadows {id} mayWrite={permissions.may('shadows', 'write')} />
+            {#await import('./Shadows.svelte') then { default: Shadows }}
+              <Shadows {id} mayWrite={permissions.may('shadows', 'write')} />
+            {/await}
           {:else if tab === 'commands'}
             <Commands {id} mayWrite={permissions.may('devices', 'write')} />
           {:else if tab === 'events'}

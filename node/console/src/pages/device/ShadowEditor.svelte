@@ -1,47 +1,70 @@
 <!--
 @component
-Edits `desired` beside `reported`. Shows live updates until the user types, and detects conflicting writes.
+Edits `desired` beside `reported`, as JSON or in the form of a schema. Shows live updates until the user types, and
+detects conflicting writes.
 -->
 <script lang="ts">
   import { untrack } from 'svelte';
   import { action } from '$lib/action.svelte';
-  import { asError } from '$lib/api';
-  import { parseObject, pretty } from '$lib/json';
+  import { asError, type Schemas } from '$lib/api';
+  import { parseExact, parseObject, pretty } from '$lib/json';
   import { mergePatch, applyPatch } from '$lib/merge-patch';
   import { toast } from '$lib/toast.svelte';
   import { Button, Card, Diff, Problem, Status } from '$lib/ui';
   import JsonEditor from '$lib/ui/JsonEditor.svelte';
-  import { shadowDelta, writeDesired, type Shadow } from './shadow';
+  import { rejectionOf, shadowDelta, writeDesired, type Shadow, type Violation } from './shadow';
+  import { applyEdits, shadowFields, type FieldTexts } from './shadow-form';
+  import { dottedPath } from './shadow-history';
+  import ShadowForm from './ShadowForm.svelte';
 
   interface Props {
     id: string;
     name: string;
     shadow: Shadow;
+    contract?: Schemas['ShadowContract'];
     mayWrite: boolean;
     onchange: () => void;
   }
 
-  let { id, name, shadow, mayWrite, onchange }: Props = $props();
+  let { id, name, shadow, contract, mayWrite, onchange }: Props = $props();
 
   /** The shadow that the edit is based on. */
   let base = $state.raw(untrack(() => shadow));
   let text = $state(untrack(() => pretty(shadow.desired)));
   /** The current shadow, after a conflict with another writer. */
   let theirs = $state.raw<Shadow>();
+  /** The form's input, which applies on top of `text`. */
+  let edits = $state.raw<FieldTexts>({});
+  let isForm = $state(untrack(() => shadowFields(contract?.desired, {}).length > 0));
+  /** The last write. Its error or warning applies only while the editor shows the same state. */
+  let submitted = $state.raw<{ desired: unknown; warning?: Violation }>();
 
-  const draft = $derived.by(() => {
+  const parsed = $derived.by(() => {
     try {
       return { value: parseObject(text.trim() || '{}', 'The desired state') };
     } catch (error) {
       return { error: asError(error) };
     }
   });
-  const change = $derived(draft.value && mergePatch(base.desired, draft.value));
-  const isTouched = $derived(text !== pretty(base.desired));
+  const fields = $derived(shadowFields(contract?.desired, parsed.value));
+  const draft = $derived(applyEdits(parsed.value, fields, edits));
+  const isValid = $derived(!parsed.error && Object.keys(draft.errors).length === 0);
+  const change = $derived(isValid ? mergePatch(base.desired, draft.desired) : undefined);
+  const desired = $derived(applyPatch(base.desired, change));
+  const isTouched = $derived(text !== pretty(base.desired) || !isValid || change !== undefined);
+  const isSubmitted = $derived(isValid && mergePatch(submitted?.desired, desired) === undefined);
+  const warning = $derived(isSubmitted ? submitted?.warning : undefined);
   const open = $derived(shadowDelta(shadow));
 
   function adopt(next: Shadow, desired = next.desired) {
     [base, text, theirs] = [next, pretty(desired), undefined];
+    edits = {};
+  }
+
+  function switchView() {
+    text = pretty(desired);
+    edits = {};
+    isForm = !isForm;
   }
 
   $effect(() => {
@@ -50,25 +73,61 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
   });
 
   const save = action(async () => {
-    const desired = applyPatch(base.desired, change);
-    theirs = await writeDesired(id, name, base, desired);
+    const written = desired;
+    submitted = { desired: written };
+    const result = await writeDesired(id, name, base, written);
+
+    theirs = result.conflict;
     if (!theirs) {
-      adopt({ ...base, desired });
+      // A read turns `21.0` into `21`, which must not look like another change.
+      const saved = parseExact(pretty(written));
+      submitted = { desired: saved, warning: result.warning };
+      adopt({ ...base, desired: saved });
       toast('Shadow saved');
     }
     onchange();
   });
+  const saveError = $derived(isSubmitted ? save.error : undefined);
 </script>
 
 <div class="grid">
   <Card title="Desired">
+    {#snippet actions()}
+      {#if isForm || contract?.desired}<Button small disabled={!isValid} onclick={switchView}>
+          {isForm ? 'Show JSON' : 'Show form'}
+        </Button>{/if}
+    {/snippet}
     <div class="stack">
-      <JsonEditor bind:value={text} label="Desired" readonly={!mayWrite} />
-      {#if draft.error}<p class="notice warn">{draft.error.message}</p>{/if}
+      {#if contract?.desired}
+        <p class="muted">
+          The type <bdi>{contract.type}</bdi>
+          {contract.validation === 'warn' ? 'only warns about' : 'rejects'} values that violate its schema.
+        </p>
+      {/if}
+      {#if isForm}
+        <ShadowForm
+          {fields}
+          bind:edits
+          syntaxErrors={draft.errors}
+          rejection={rejectionOf(saveError)}
+          {warning}
+          {shadow}
+          readonly={!mayWrite || save.pending}
+        />
+      {:else}
+        <JsonEditor bind:value={text} label="Desired" readonly={!mayWrite} />
+      {/if}
+      {#if parsed.error}<p class="notice warn">{parsed.error.message}</p>{/if}
+      {#if warning}
+        <p class="notice warn" role="status">
+          Saved with a schema warning: <code>{dottedPath(warning.pointer) || 'desired'}</code>
+          {warning.detail}
+        </p>
+      {/if}
       {#if change !== undefined}
         <div class="stack tight">
           <h3>Your change</h3>
-          <Diff before={base.desired} after={applyPatch(base.desired, change)} />
+          <Diff before={base.desired} after={desired} />
         </div>
       {/if}
       {#if theirs}
@@ -81,17 +140,13 @@ Edits `desired` beside `reported`. Shows live updates until the user types, and 
           <Diff before={base.desired} after={next.desired} />
         </div>
         <div class="row">
-          <Button
-            variant="primary"
-            disabled={!draft.value}
-            onclick={() => adopt(next, applyPatch(next.desired, change))}
-          >
+          <Button variant="primary" disabled={!isValid} onclick={() => adopt(next, applyPatch(next.desired, change))}>
             Reapply my change
           </Button>
           <Button onclick={() => adopt(next)}>Discard my change</Button>
         </div>
       {:else if mayWrite}
-        <Problem error={save.error} />
+        <Problem error={saveError} />
         <div class="row">
           <Button variant="primary" disabled={change === undefined} pending={save.pending} onclick={() => save.run()}>
             Save

@@ -2,13 +2,17 @@
   import { api, ok } from '$lib/api';
   import { load } from '$lib/load.svelte';
   import { router } from '$lib/router.svelte';
-  import { Button, Dialog, Field, Loaded, Problem } from '$lib/ui';
-  import { CLASSIC, readShadow } from './shadow';
+  import { Button, Card, Dialog, Field, Loaded, Problem } from '$lib/ui';
+  import RestoreDialog from './RestoreDialog.svelte';
+  import { CLASSIC, readContract, readHistory, readShadow } from './shadow';
+  import type { RestoreTarget } from './shadow-history';
   import ShadowEditor from './ShadowEditor.svelte';
+  import ShadowHistory from './ShadowHistory.svelte';
 
   let { id, mayWrite }: { id: string; mayWrite: boolean } = $props();
   const name = $derived(router.param('shadow') || CLASSIC);
   let fresh = $state<string>();
+  let restoring = $state.raw<{ name: string; target: RestoreTarget }>();
 
   const names = load(
     (signal) =>
@@ -16,6 +20,13 @@
     { on: ['shadow'] },
   );
   const shadow = load((signal) => readShadow(id, name, signal), { on: ['shadow'] });
+  const history = load((signal) => readHistory(id, name, signal), { on: ['shadow'] });
+  const contract = load((signal) => readContract(id, name, signal), { on: ['catalog', 'attributes'] });
+
+  function reload() {
+    shadow.reload();
+    history.reload();
+  }
 </script>
 
 <div class="row">
@@ -29,10 +40,43 @@
   </span>
   {#if mayWrite}<Button icon="plus" onclick={() => (fresh = '')}>Named shadow</Button>{/if}
 </div>
-<Problem error={names.error} />
+<Problem error={names.error ?? contract.error} />
 <Loaded of={shadow}>
   {#snippet children(value)}
-    {#key name}<ShadowEditor {id} {mayWrite} {name} shadow={value} onchange={shadow.reload} />{/key}
+    {#if !contract.loading}
+      {#key name}<ShadowEditor
+          {id}
+          {mayWrite}
+          {name}
+          shadow={value}
+          contract={contract.value}
+          onchange={reload}
+        />{/key}
+    {/if}
+    <Card title="History">
+      <div class="stack">
+        <Loaded of={history}>
+          {#snippet children(versions)}
+            <ShadowHistory
+              history={versions}
+              desired={value.desired}
+              {mayWrite}
+              onrestore={(target) => (restoring = { name, target })}
+            />
+          {/snippet}
+        </Loaded>
+      </div>
+    </Card>
+    {#if restoring?.name === name}
+      <RestoreDialog
+        {id}
+        {name}
+        shadow={value}
+        target={restoring.target}
+        onchange={reload}
+        onclose={() => (restoring = undefined)}
+      />
+    {/if}
   {/snippet}
 </Loaded>
 
