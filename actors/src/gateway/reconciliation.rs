@@ -55,6 +55,10 @@ const RECONCILE_BACKOFF: Backoff = Backoff {
     jitter: Jitter::None,
 };
 
+/// Minimum time between two full lists for the same owner, per listed connection. Each reconnect
+/// after a restart requests a list, so a storm would otherwise spend all CPU time on them.
+const LIST_INTERVAL_PER_CONNECTION: Duration = Duration::from_millis(2);
+
 /// Time allowed for reporting disconnects at shutdown. A single node with 10,000 connections needs
 /// a fraction of it.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -168,6 +172,8 @@ struct Reconciler {
     compared: BTreeMap<ShardId, ReconcileTarget>,
     /// Shards that need a full reconciliation, even if their owner is unchanged.
     doubted: BTreeSet<ShardId>,
+    /// The earliest time at which a doubt starts each shard's next reconciliation.
+    next_list: BTreeMap<ShardId, Instant>,
     failed: BTreeMap<ShardId, RetryState>,
     links: BTreeMap<NodeId, PeerLinkState>,
     next_tell: Instant,
@@ -188,6 +194,7 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         reviewing: BTreeSet::new(),
         compared: BTreeMap::new(),
         doubted: BTreeSet::new(),
+        next_list: BTreeMap::new(),
         failed: BTreeMap::new(),
         links: BTreeMap::new(),
         next_tell: now,
@@ -304,8 +311,10 @@ impl Reconciler {
     }
 
     fn start_reconciliation(&mut self, shard: ShardId, with: ReconcileTarget, now: Instant) {
-        let is_done = self.compared.get(&shard) == Some(&with) && !self.doubted.contains(&shard);
         let failed = self.failed.get(&shard);
+        let is_list_due = self.doubted.contains(&shard)
+            && (failed.is_some() || self.next_list.get(&shard).is_none_or(|at| *at <= now));
+        let is_done = self.compared.get(&shard) == Some(&with) && !is_list_due;
         let is_early = failed.is_some_and(|failed| failed.with == with && now < failed.not_before);
         if is_done || is_early || self.errands.len() >= TASKS_MAX {
             return;
@@ -315,6 +324,12 @@ impl Reconciler {
         }
         let inner = Arc::clone(&self.inner);
         let is_thorough = self.doubted.remove(&shard);
+        if is_thorough {
+            let count = u32::try_from(inner.gateway.connection_count(shard)).unwrap_or(u32::MAX);
+            self.next_list
+                .insert(shard, now + LIST_INTERVAL_PER_CONNECTION * count);
+        }
+
         let owner = Owner {
             node: with.node,
             term: with.term,

@@ -369,8 +369,7 @@ impl FleetRouter {
         let inner = &self.0;
         let shard = inner.fleet.shard(client).id;
         if inner.gateway.tracks_client(shard, client) {
-            // Deferred to the next periodic pass, which bounds the work a peer can cause on this
-            // node.
+            // The reconciler limits the rate of full lists.
             inner.dirty.lock().insert(shard);
         }
     }

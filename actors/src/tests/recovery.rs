@@ -124,3 +124,20 @@ async fn expired_grace_periods_leave_the_log_to_a_connect_storm() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_storm_of_missed_evictions_causes_few_full_reconciliations() {
+    let world = Fixture::with_ledger(MemoryLedger::new(1), fast_config(), Arc::default()).await;
+    for number in 0..500 {
+        world.connect(&format!("d{number}"), None).await;
+    }
+    let rounds = || world.router.0.numbers.load(Ordering::Relaxed);
+    let before = rounds();
+
+    for _ in 0..300 {
+        world.router.on_missed_eviction(&super::client("d0"));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+
+    assert!((2..=4).contains(&(rounds() - before)));
+}

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::{
     sync::watch,
-    task::{JoinHandle, yield_now},
+    task::{JoinHandle, coop::consume_budget},
     time::{Instant, sleep_until},
 };
 use tracing::error;
@@ -143,7 +143,7 @@ async fn fire_alarms(common: &Common, shards: &[Arc<Shard>], limits: Limits) -> 
         let free = in_flight_max.saturating_sub(shard.timers_in_flight.taken());
         if fire_due_alarms(shard, now, free.min(spare.max(ALARMS_MIN))) {
             has_backlog |= spare > 0;
-            yield_now().await;
+            consume_budget().await;
         }
     }
     has_backlog
