@@ -5,7 +5,7 @@ use std::{
     io::{self, Read as _, Seek as _, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -21,7 +21,8 @@ use super::{
 };
 use crate::{Error, Result, files, mqtt::MqttConnection};
 
-const BLOCK_BYTES: u64 = 64 << 10;
+const BLOCK_BYTES_MIN: u64 = 1 << 10;
+const BLOCK_BYTES_MAX: u64 = 64 << 10;
 /// Holds the download, and the marker of a started installation.
 const DIRECTORY: &str = "firmware";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -167,29 +168,35 @@ fn download(shared: &Shared, firmware: &Firmware) -> io::Result<()> {
         .append(true)
         .read(true)
         .open(&firmware.path)?;
-    let mut first = file.metadata()?.len().min(firmware.size) / BLOCK_BYTES;
+    let stored = file.metadata()?.len().min(firmware.size);
+    let mut first = stored - stored % BLOCK_BYTES_MIN;
     loop {
-        file.set_len(first * BLOCK_BYTES)?;
+        file.set_len(first)?;
         tracing::info!(
             artifact = firmware.artifact,
-            offset = first * BLOCK_BYTES,
+            offset = first,
             "downloading firmware"
         );
-        for index in first..firmware.size.div_ceil(BLOCK_BYTES) {
-            // A missing permission ends the job, and is not retried.
-            let block = shared.with_retry(|link| {
-                match fetch_block(shared, link, &firmware.artifact, index) {
-                    Err(error) if error.is_transient() => Err(error),
-                    result => Ok(result),
+        let mut block = Block::at(first);
+        while block.offset < firmware.size {
+            let fetched = shared.with_retry(|link| {
+                let started = Instant::now();
+                match fetch_block(shared, link, &firmware.artifact, block) {
+                    Err(error) if error.is_transient() => {
+                        block = Block::at(block.offset);
+                        Err(error)
+                    },
+                    // A missing permission ends the job, and is not retried.
+                    result => {
+                        block = block.following(started.elapsed(), shared.settings.timeout);
+                        Ok(result)
+                    },
                 }
             });
-            file.write_all(
-                &block
-                    .ok_or(io::ErrorKind::Interrupted)?
-                    .flatten()
-                    .map_err(io::Error::other)?,
-            )?;
+            let bytes = fetched.ok_or(io::ErrorKind::Interrupted)?.flatten();
+            file.write_all(&bytes.map_err(io::Error::other)?)?;
         }
+
         file.sync_all()?;
         let found = sha256(&mut file)?;
         if found.eq_ignore_ascii_case(&firmware.sha256) {
@@ -205,11 +212,44 @@ fn download(shared: &Shared, firmware: &Firmware) -> io::Result<()> {
     }
 }
 
+/// A part of the file. Streams address blocks by index, so the offset is a multiple of the length.
+#[derive(Clone, Copy)]
+struct Block {
+    offset: u64,
+    length: u64,
+}
+
+impl Block {
+    /// Starts small, because the speed of the link is unknown.
+    const fn at(offset: u64) -> Self {
+        Self {
+            offset,
+            length: BLOCK_BYTES_MIN,
+        }
+    }
+
+    /// Sizes the next block to arrive well within the timeout. The responses to all other requests wait behind it.
+    fn following(self, elapsed: Duration, timeout: Duration) -> Self {
+        let offset = self.offset + self.length;
+        let length = if elapsed > timeout / 3 {
+            self.length / 2
+        } else if elapsed < timeout / 8 && offset.is_multiple_of(self.length * 2) {
+            self.length * 2
+        } else {
+            self.length
+        };
+        Self {
+            offset,
+            length: length.clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX),
+        }
+    }
+}
+
 fn fetch_block(
     shared: &Shared,
     link: &MqttConnection,
     artifact: &str,
-    index: u64,
+    Block { offset, length }: Block,
 ) -> Result<Vec<u8>> {
     let topic = |kind| {
         format!(
@@ -217,7 +257,9 @@ fn fetch_block(
             shared.access.device
         )
     };
-    let request = json!({"c": index.to_string(), "f": 0, "l": BLOCK_BYTES, "o": index, "n": 1});
+    // A late response to a larger request at this offset must not match.
+    let token = format!("{offset}+{length}");
+    let request = json!({"c": token, "f": 0, "l": length, "o": offset / length, "n": 1});
     let response = link.request_on(&topic("get"), &request, |word| {
         topic(if word == "accepted" { "data" } else { word })
     })?;
@@ -244,4 +286,25 @@ fn sha256(file: &mut File) -> io::Result<String> {
         .flat_map(|byte| [byte >> 4, byte & 15])
         .filter_map(|digit| char::from_digit(digit.into(), 16))
         .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn blocks_follow_the_speed_of_the_link_and_stay_aligned() {
+        let timeout = Duration::from_secs(30);
+        let mut block = Block::at(3 * BLOCK_BYTES_MIN);
+        for (bytes_per_milli, expected) in
+            [(1, 4 << 10), (1_000, 64 << 10), (4, 16 << 10), (1, 4 << 10)]
+        {
+            for _ in 0..20 {
+                let elapsed = Duration::from_millis(block.length * 4 / 3 / bytes_per_milli);
+                assert!(elapsed < timeout && block.offset.is_multiple_of(block.length));
+                block = block.following(elapsed, timeout);
+            }
+            assert_eq!(block.length, expected);
+        }
+    }
 }
