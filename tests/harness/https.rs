@@ -147,6 +147,21 @@ impl Exchange {
         String::from_utf8_lossy(&start[9..]).parse().unwrap()
     }
 
+    /// Discards the response, and returns the length of each of its TLS records.
+    pub fn record_lengths(mut self) -> Vec<u16> {
+        let mut lengths = Vec::new();
+        let mut header = [0; 5];
+        while self.stream.sock.read_exact(&mut header).is_ok() {
+            let length = u16::from_be_bytes([header[3], header[4]]);
+            self.stream
+                .sock
+                .read_exact(&mut vec![0; length.into()])
+                .unwrap();
+            lengths.push(length);
+        }
+        lengths
+    }
+
     /// Reads the response to its end. Panics if the server keeps it open.
     pub fn finish(self) -> HttpResponse {
         self.try_finish().unwrap()

@@ -20,6 +20,7 @@ mod ctl_manage;
 mod deploy;
 mod device;
 mod disk;
+mod downloads;
 mod enrolment;
 mod est;
 mod file_permissions;

@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::{
     ids::Name,
     json::JsonObject,
+    query::lower,
     resource::{Catalog, ChangeError, InvalidField, Kind, Resource, Spec},
 };
 
@@ -57,6 +58,20 @@ impl Artifact {
         })
     }
 
+    /// Whether a device of this type may get the file. Ignores case, as queries do.
+    pub fn allows_type(&self, device_type: Option<&str>) -> bool {
+        self.device_types.is_empty() || contains_type(&self.device_types, device_type)
+    }
+
+    /// Compares the fields that cannot change.
+    pub fn is_same_image(&self, other: &Self) -> bool {
+        *self
+            == Self {
+                device_types: self.device_types.clone(),
+                ..other.clone()
+            }
+    }
+
     /// Builds the job of a firmware rollout. `afr_ota` repeats it for the OTA agents of `FreeRTOS`.
     pub(crate) fn job_document(
         &self,
@@ -80,6 +95,10 @@ impl Artifact {
         });
         crate::json::members(&document.to_string()).unwrap_or_default()
     }
+}
+
+pub(crate) fn contains_type(types: &[String], device_type: Option<&str>) -> bool {
+    device_type.is_some_and(|own| types.iter().any(|allowed| lower(own).eq(lower(allowed))))
 }
 
 fn device_types(spec: &Spec<'_>) -> Result<Vec<String>, InvalidField> {
@@ -123,11 +142,7 @@ pub(crate) fn check_unchanged(
     if kind == Kind::Artifact
         && let Some(current) = catalog.artifact(name)
         && let Ok(next) = Artifact::from_spec(&next.fields())
-        && next
-            != (Artifact {
-                device_types: next.device_types.clone(),
-                ..current
-            })
+        && !next.is_same_image(&current)
     {
         return Err(ChangeError::State(format!(
             "the artifact `{name}` exists, and only its description and device types can change: use another name"

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use super::Artifact;
-use crate::{payload, topic::aws::Format};
+use crate::{ids::DeviceId, payload, topic::aws::Format};
 
 const RESPONSE_BYTES_MAX: u64 = 128 << 10;
 const BLOCK_BYTES: RangeInclusive<u64> = 256..=RESPONSE_BYTES_MAX;
@@ -20,8 +20,17 @@ pub type Rejection = (&'static str, &'static str);
 /// A topic and a payload.
 pub type Response = (String, Bytes);
 
+/// Whether a topic carries blocks of a file.
+pub fn is_data_topic(topic: &str) -> bool {
+    (topic.ends_with("/data/json") || topic.ends_with("/data/cbor"))
+        && topic.starts_with("$aws/things/")
+        && topic.split('/').nth(3) == Some("streams")
+}
+
 #[derive(Debug)]
 pub struct Request {
+    /// The thing of the topic. A gateway can request a file for another device.
+    pub device: Option<DeviceId>,
     pub stream: String,
     pub is_describe: bool,
     /// The topic up to the stream's name.
@@ -46,6 +55,7 @@ impl Request {
             Format::Cbor
         };
         Some(Self {
+            device: DeviceId::parse(thing).ok(),
             stream: stream.to_owned(),
             is_describe: operation == "describe",
             prefix: format!("$aws/things/{thing}/streams/{stream}"),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use crate::{
-    ids::Name,
+    ids::{DeviceId, Name},
     json::truncate_for_display,
     time::{parse_span, span_text},
 };
@@ -44,6 +44,8 @@ pub struct SignedPath {
     pub artifact: Name,
     /// Unix time.
     pub expires: u64,
+    /// The device whose quota the download uses. Since 0.4.
+    pub device: Option<DeviceId>,
     /// Hexadecimal.
     pub signature: String,
 }
@@ -53,19 +55,28 @@ impl SignedPath {
     fn parse(text: &str) -> Option<(Self, &str)> {
         let (name, rest) = text.split_once("/download?expires=")?;
         let (expires, rest) = rest.split_once("&signature=")?;
+        let (expires, device) = match expires.split_once("&for_device=") {
+            Some((expires, device)) => (expires, Some(DeviceId::parse(device).ok()?)),
+            None => (expires, None),
+        };
         let (signature, rest) = rest.split_at_checked(SIGNATURE_DIGITS)?;
         let path = Self {
             artifact: Name::parse(name).ok()?,
             expires: expires.parse().ok()?,
+            device,
             signature: signature.to_owned(),
         };
         Some((path, rest))
     }
 
     pub fn to_text(&self) -> String {
+        let device = self.device.as_ref().map(|id| format!("&for_device={id}"));
         format!(
-            "{PATH_PREFIX}{}/download?expires={}&signature={}",
-            self.artifact, self.expires, self.signature
+            "{PATH_PREFIX}{}/download?expires={}{}&signature={}",
+            self.artifact,
+            self.expires,
+            device.unwrap_or_default(),
+            self.signature
         )
     }
 }
@@ -89,9 +100,9 @@ pub(crate) fn has_lifetime_option(document: &str) -> bool {
     placeholders.any(|inner| inner.contains(LIFETIME_OPTION))
 }
 
-/// Returns a placeholder of Umbel or AWS that no node can fill.
+/// Returns a URL placeholder that no node can fill. Devices may expand other placeholders themselves.
 pub(crate) fn invalid_placeholder(document: &str) -> Option<String> {
-    let starts = ["${umbel:", "${aws:iot:"]
+    let starts = [PLACEHOLDER, "${aws:iot:s3-presigned-url"]
         .into_iter()
         .flat_map(|start| document.match_indices(start));
     let invalid = starts
@@ -105,6 +116,26 @@ pub(crate) fn invalid_placeholder(document: &str) -> Option<String> {
         .split_inclusive('}')
         .next()
         .map(truncate_for_display)
+}
+
+/// Replaces the origin of each URL whose path is a placeholder.
+pub(crate) fn with_origin(document: &str, origin: &str) -> String {
+    let parts = document.split_inclusive(PLACEHOLDER).map(|part| {
+        let url = part
+            .strip_suffix(PLACEHOLDER)
+            .and_then(|text| text.rsplit_once("://"));
+        let prefix = url
+            .filter(|(_, host)| !host.contains(['"', ' ']))
+            .and_then(|(text, _)| {
+                text.strip_suffix("https")
+                    .or_else(|| text.strip_suffix("http"))
+            });
+        prefix.map_or_else(
+            || part.to_owned(),
+            |prefix| format!("{prefix}{origin}{PLACEHOLDER}"),
+        )
+    });
+    parts.collect()
 }
 
 /// Replaces every placeholder, or returns `None`.
@@ -140,6 +171,7 @@ mod tests {
         let path = SignedPath {
             artifact: Name::parse(artifact).unwrap(),
             expires,
+            device: DeviceId::parse("door:1").ok(),
             signature: "0".repeat(SIGNATURE_DIGITS),
         };
         path.to_text()

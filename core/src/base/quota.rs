@@ -27,10 +27,12 @@ pub enum Quota {
     EventRate,
     /// Size of the stored attachments of one device.
     MediaBytes,
+    /// Concurrent firmware downloads of one device over HTTP.
+    Downloads,
 }
 
 impl Quota {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Requests,
         Self::Streams,
         Self::Connections,
@@ -42,6 +44,7 @@ impl Quota {
         Self::EventBytes,
         Self::EventRate,
         Self::MediaBytes,
+        Self::Downloads,
     ];
 
     /// The configuration key without its section. It is also the label of the metric.
@@ -58,13 +61,14 @@ impl Quota {
             Self::EventBytes => "event_bytes_per_device",
             Self::EventRate => "event_bytes_per_device_per_minute",
             Self::MediaBytes => "media_bytes_per_device",
+            Self::Downloads => "downloads_per_device",
         }
     }
 
     /// The error message for a `holder` that has reached `limit`.
     pub fn message(self, holder: &str, limit: u64) -> String {
         let advice = match self {
-            Self::Requests | Self::Connections | Self::UploadBuffer => {
+            Self::Requests | Self::Connections | Self::UploadBuffer | Self::Downloads => {
                 "send fewer requests at the same time"
             },
             Self::Streams => "close an event stream or wait for an export to finish",

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Rollout};
+use super::{Action, Cancel, Rollout};
 use crate::{
-    artifacts::{Artifact, urls},
+    artifacts::{Artifact, contains_type, urls},
     ids::Name,
-    query::{Query, lower},
+    query::Query,
     resource::{Catalog, ChangeError, Kind, Resource},
+    time::Timestamp,
 };
 
 /// An artifact as it was when the rollout was saved. Stored as JSON.
@@ -44,7 +45,9 @@ pub struct JobFiles {
     artifacts: BTreeMap<Name, Option<Artifact>>,
     /// The artifacts that are limited to some device types.
     device_types: BTreeMap<Name, Vec<String>>,
-    has_urls: bool,
+    pub(super) has_urls: bool,
+    /// The job has URLs, and this node cannot sign them.
+    pub(super) lacks_url_key: bool,
     /// Release 0.3 accepted such a document.
     has_invalid_placeholder: bool,
 }
@@ -86,6 +89,10 @@ impl JobFiles {
         self.artifacts.contains_key(artifact)
     }
 
+    pub fn names(&self) -> impl Iterator<Item = &Name> {
+        self.artifacts.keys()
+    }
+
     pub fn artifacts(&self) -> impl Iterator<Item = &Artifact> {
         self.artifacts.values().flatten()
     }
@@ -97,7 +104,7 @@ impl JobFiles {
         }
         self.artifacts.iter().find_map(|(name, artifact)| {
             let cause = match artifact {
-                None => "the artifact of this rollout was deleted",
+                None => "the artifact of this rollout was deleted or never uploaded",
                 Some(artifact) if availability.missing.contains(&artifact.sha256) => {
                     "no reachable node has its file"
                 },
@@ -112,12 +119,10 @@ impl JobFiles {
 
     /// Explains why the job does not suit a device type. Ignores case, as queries do.
     pub(super) fn type_mismatch(&self, device_type: Option<&str>) -> Option<String> {
-        let matches =
-            |allowed: &String| device_type.is_some_and(|own| lower(own).eq(lower(allowed)));
         let (name, types) = self
             .device_types
             .iter()
-            .find(|(_, types)| !types.iter().any(matches))?;
+            .find(|(_, types)| !contains_type(types, device_type))?;
         let own =
             device_type.map_or_else(|| "no type".to_owned(), |own| format!("the type `{own}`"));
         Some(format!(
@@ -144,6 +149,34 @@ impl JobFiles {
     }
 }
 
+impl Rollout {
+    /// Returns the job document, if a gateway can fill its placeholders.
+    pub(super) fn deliverable_document(&self) -> Option<&str> {
+        let action = &self.definition.action;
+        if self.files.has_invalid_placeholder || self.files.artifacts.values().any(Option::is_none)
+        {
+            None
+        } else if self.files.lacks_url_key {
+            action
+                .firmware()
+                .map(|firmware| &*firmware.document_without_url)
+        } else {
+            action.document()
+        }
+    }
+
+    /// Whether devices may still request an earlier file under this artifact's name.
+    fn reserves(&self, artifact: &Name, now: Timestamp) -> bool {
+        let status = &self.status;
+        let is_pinned = status.artifacts.contains_key(artifact);
+        if status.state.has_ended() {
+            is_pinned && status.cancel != Some(Cancel::All) && self.needs_mirror(now)
+        } else {
+            is_pinned || status.stage > 0
+        }
+    }
+}
+
 fn artifact_names(action: &Action) -> BTreeSet<Name> {
     let mut names = urls::named_artifacts(action.document().unwrap_or_default());
     names.extend(action.firmware().map(|firmware| firmware.artifact.clone()));
@@ -164,14 +197,23 @@ pub(super) fn pin(catalog: &Catalog, action: &Action) -> BTreeMap<Name, PinnedAr
     pins.collect()
 }
 
-/// Rejects a job with a missing artifact, or with a placeholder that no node can fill.
-pub(super) fn check_job(catalog: &Catalog, action: &Action) -> Result<(), String> {
+/// Rejects a job with a missing artifact, or with a placeholder that no node can fill. A plain
+/// job that starts later may precede its upload.
+pub(super) fn check_job(
+    catalog: &Catalog,
+    action: &Action,
+    starts_later: bool,
+) -> Result<(), String> {
     if let Some(placeholder) = action.document().and_then(urls::invalid_placeholder) {
         return Err(format!(
             "cannot fill the placeholder `{placeholder}`: write `${{umbel:artifact:NAME}}`, or \
              `${{umbel:artifact:NAME?expires_in=12h}}` with at most `7d`"
         ));
     }
+    if starts_later && action.firmware().is_none() {
+        return Ok(());
+    }
+
     let missing = artifact_names(action)
         .into_iter()
         .find(|name| catalog.artifact(name).is_none());
@@ -181,15 +223,21 @@ pub(super) fn check_job(catalog: &Catalog, action: &Action) -> Result<(), String
 impl Catalog {
     /// Returns the unfinished rollouts whose job needs an artifact.
     pub(crate) fn rollouts_using(&self, artifact: &Name) -> Vec<Rollout> {
+        let mut rollouts = self.rollouts_naming(artifact);
+        rollouts.retain(|rollout| !rollout.status.state.has_ended());
+        rollouts
+    }
+
+    fn rollouts_naming(&self, artifact: &Name) -> Vec<Rollout> {
         self.list(Kind::Rollout, None)
             .filter(|(_, resource)| resource.spec.contains(artifact.as_str()))
             .filter_map(|(name, resource)| self.rollout_of(name, resource))
-            .filter(|rollout| !rollout.status.state.has_ended() && rollout.files.uses(artifact))
+            .filter(|rollout| rollout.files.uses(artifact))
             .collect()
     }
 
     /// Rejects another file under the name of a deleted artifact while a rollout uses that name,
-    /// because devices request MQTT streams by name. A rollout of release 0.3 has no pin, so it
+    /// because devices request MQTT streams by name. A rollout that released devices without a pin
     /// accepts no file.
     pub(crate) fn check_new_artifact(
         &self,
@@ -197,13 +245,15 @@ impl Catalog {
         resource: &Resource,
     ) -> Result<(), ChangeError> {
         let artifact = Artifact::from_spec(&resource.fields()).map_err(ChangeError::Invalid)?;
-        for rollout in self.rollouts_using(name) {
+        for rollout in self.rollouts_naming(name) {
             let pin = rollout.status.artifacts.get(name);
-            if !pin.is_some_and(|pin| pin.matches(&artifact)) {
+            if rollout.reserves(name, resource.changed_at)
+                && !pin.is_some_and(|pin| pin.matches(&artifact))
+            {
                 let pinned =
                     pin.map(|pin| format!(" (version {}, SHA-256 {})", pin.version, pin.sha256));
                 return Err(ChangeError::State(format!(
-                    "the rollout `{}` uses an earlier artifact `{name}`{}: use another name, or abort the rollout",
+                    "the rollout `{}` uses an earlier artifact `{name}`{}: use another name, or abort and delete the rollout",
                     rollout.name,
                     pinned.unwrap_or_default()
                 )));

@@ -11,6 +11,7 @@ mod aws;
 pub mod camera_port;
 mod console;
 mod cursor;
+mod downloads;
 mod etag;
 pub mod f2_certificates;
 mod json;

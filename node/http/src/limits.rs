@@ -71,6 +71,8 @@ pub struct Limits {
     pub answer_timeout: Duration,
     /// Time for which a client may leave a response unread before its connection is closed.
     pub write_timeout: Duration,
+    /// Maximum TLS record payload. A client can request less.
+    pub tls_record_max: Option<usize>,
     /// Idle time after which an event stream sends a keep-alive comment.
     pub heartbeat: Duration,
 }
@@ -94,6 +96,7 @@ impl Default for Limits {
             body_timeout: Duration::from_secs(10),
             answer_timeout: Duration::from_secs(30),
             write_timeout: Duration::from_secs(30),
+            tls_record_max: None,
             heartbeat: Duration::from_secs(15),
         }
     }
@@ -106,6 +109,8 @@ pub struct Quotas {
     pub requests: usize,
     /// Event streams and exports of one caller.
     pub streams: usize,
+    /// Concurrent firmware downloads of one device.
+    pub downloads: usize,
     /// Connections that one caller keeps while the listener is full.
     pub connections: usize,
     /// Bytes of event batches that one caller has in memory.
@@ -125,6 +130,7 @@ impl Default for Quotas {
         Self {
             requests: 64,
             streams: 32,
+            downloads: 8,
             connections: 256,
             upload_buffer: 48 << 20,
             audit_bytes_per_hour: 128 << 20,

@@ -35,6 +35,8 @@ pub struct Outgoing {
     counters: Option<Arc<Counters>>,
     /// The socket is blocked, so the buffer counts as full.
     is_held: bool,
+    /// The client has received a block of a file stream on this connection.
+    pub(crate) has_file_blocks: bool,
 }
 
 /// Parameters for delivering one message to one client.
@@ -70,6 +72,7 @@ impl Outgoing {
             buffer: BytesMut::new(),
             counters: None,
             is_held: false,
+            has_file_blocks: false,
         }
     }
 
@@ -131,6 +134,7 @@ impl Outgoing {
         };
         encode_publish(&parts, self.version, self.limit, &mut self.buffer)?;
         self.count(PacketKind::Publish);
+        self.has_file_blocks |= umbel_core::artifacts::streams::is_data_topic(&message.topic);
         Ok(())
     }
 

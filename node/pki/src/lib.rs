@@ -50,6 +50,8 @@ pub use renewal::server_names;
 pub use signer::{SignedCertificate, Signer, SignerError, pem, public_key_pem, template_of_claim};
 pub use site::{is_signed_by_site, site_ca_name};
 pub use subject::template_parameters;
-pub use tls::{ServerTls, any_issuer_verifier, client_verifier, provider, verify_client};
+pub use tls::{
+    ServerTls, any_issuer_verifier, client_verifier, hinting_verifier, provider, verify_client,
+};
 pub use token_key::TokenKey;
 pub use validity::{CLOCK_SKEW, Issuers, ValidityPeriod, ValidityStatus, format_unix_time};

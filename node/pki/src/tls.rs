@@ -103,7 +103,7 @@ pub fn client_verifier(
     authorities: Arc<RootCertStore>,
     is_optional: bool,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    verifier(authorities, is_optional, false)
+    verifier(authorities, is_optional, AcceptedIssuers::Trusted)
 }
 
 /// Creates a verifier that checks only that the client has the key of its certificate. The authenticator must decide whether to
@@ -112,13 +112,28 @@ pub fn any_issuer_verifier(
     authorities: Arc<RootCertStore>,
     is_optional: bool,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    verifier(authorities, is_optional, true)
+    verifier(authorities, is_optional, AcceptedIssuers::Any)
+}
+
+/// Like an optional [`any_issuer_verifier`], but names the CAs to the client. A browser would otherwise offer its user
+/// all personal certificates.
+pub fn hinting_verifier(
+    authorities: Arc<RootCertStore>,
+) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
+    verifier(authorities, true, AcceptedIssuers::AnyWithHints)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AcceptedIssuers {
+    Trusted,
+    Any,
+    AnyWithHints,
 }
 
 fn verifier(
     authorities: Arc<RootCertStore>,
     is_optional: bool,
-    accepts_any_issuer: bool,
+    issuers: AcceptedIssuers,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
     let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), provider());
     let builder = if is_optional {
@@ -129,7 +144,7 @@ fn verifier(
     Ok(Arc::new(TolerantVerifier {
         inner: builder.build()?,
         authorities,
-        accepts_any_issuer,
+        issuers,
     }))
 }
 
@@ -154,7 +169,7 @@ pub fn verify_client(
 struct TolerantVerifier {
     inner: Arc<dyn ClientCertVerifier>,
     authorities: Arc<RootCertStore>,
-    accepts_any_issuer: bool,
+    issuers: AcceptedIssuers,
 }
 
 impl ClientCertVerifier for TolerantVerifier {
@@ -168,7 +183,7 @@ impl ClientCertVerifier for TolerantVerifier {
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // Some clients withhold a certificate whose issuer is not in a nonempty list.
-        if self.accepts_any_issuer {
+        if self.issuers == AcceptedIssuers::Any {
             &[]
         } else {
             self.inner.root_hint_subjects()
@@ -181,7 +196,7 @@ impl ClientCertVerifier for TolerantVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.accepts_any_issuer {
+        if self.issuers != AcceptedIssuers::Trusted {
             return Ok(ClientCertVerified::assertion());
         }
         let verify = |now| self.inner.verify_client_cert(leaf, intermediates, now);

@@ -126,6 +126,7 @@ impl Services {
             &signers,
             &cluster,
         ));
+        cluster.0.artifacts.set_access(&identity);
         cluster.0.broker.set_extensions(
             Arc::clone(&cluster.0.rules) as _,
             Arc::clone(&cluster.0.artifacts) as _,

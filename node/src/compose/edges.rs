@@ -263,7 +263,11 @@ fn start_secure_api(
         limits,
         backends.stopping.clone(),
     );
-    let tls = listeners.api()?;
+    let tls = listeners.api(&backends.services.identity)?;
+    let limits = &umbel_http::Limits {
+        tls_record_max: api.tls_record_max,
+        ..limits.clone()
+    };
     let server = serve(api.bind, router, ListenerRole::SecureApi, Some(tls), limits)?;
     Ok(Some(server))
 }

@@ -12,7 +12,10 @@ use umbel_mqtt::transport::tls::{
     ApplicationProtocol, ClientCertificates, TlsHandle, server_config,
 };
 use umbel_pki::ServerTls;
-use umbel_services::{certificates::CatalogCa, identity::ClientCaStore};
+use umbel_services::{
+    certificates::CatalogCa,
+    identity::{AccessControl, ClientCaStore},
+};
 
 use super::error::StartError;
 use crate::{
@@ -96,7 +99,10 @@ enum TlsListener {
         switch: ReloadableTls,
         accepts_registered: bool,
     },
-    Api(ReloadableTls),
+    Api {
+        switch: ReloadableTls,
+        accepts_registered: bool,
+    },
     Camera {
         switch: ReloadableTls,
         is_tls12_only: bool,
@@ -163,10 +169,18 @@ impl TlsListeners {
     }
 
     /// Builds the HTTPS API's TLS configuration and registers it for reloads.
-    pub(super) fn api(&mut self) -> Result<ReloadableTls, StartError> {
-        let switch = ReloadableTls::new(self.offer.lock().api()?);
-        self.listeners.push(TlsListener::Api(switch.clone()));
-        Ok(switch)
+    pub(super) fn api(&mut self, access: &Arc<AccessControl>) -> Result<ReloadableTls, StartError> {
+        let accepts_registered = access.accepts_registered();
+        let switch = ReloadableTls::new(self.offer.lock().api(accepts_registered)?);
+        self.listeners.push(TlsListener::Api {
+            switch: switch.clone(),
+            accepts_registered,
+        });
+        Ok(if accepts_registered {
+            switch.verified_by(Arc::clone(access))
+        } else {
+            switch
+        })
     }
 
     /// Builds the camera listener's TLS configuration and registers it for reloads.
@@ -226,7 +240,9 @@ impl TlsListeners {
             TlsListener::Aws {
                 accepts_registered, ..
             } => offer.aws(*accepts_registered),
-            TlsListener::Api(_) => offer.api(),
+            TlsListener::Api {
+                accepts_registered, ..
+            } => offer.api(*accepts_registered),
             TlsListener::Camera { is_tls12_only, .. } => offer.camera(*is_tls12_only),
         };
         let fresh: Vec<_> = self.listeners.iter().map(read).collect::<Result<_, _>>()?;
@@ -235,7 +251,7 @@ impl TlsListeners {
             match listener {
                 TlsListener::Mqtt { handle, .. } => handle.replace(config),
                 TlsListener::Aws { switch, .. }
-                | TlsListener::Api(switch)
+                | TlsListener::Api { switch, .. }
                 | TlsListener::Camera { switch, .. } => switch.replace(config),
             }
         }
@@ -276,14 +292,19 @@ impl TlsInputs {
 
     /// Uses the API's own certificate or the shared one. Clients may present a device or bootstrap
     /// certificate.
-    fn api(&self) -> Result<Arc<ServerTls>, StartError> {
+    fn api(&self, accepts_registered: bool) -> Result<Arc<ServerTls>, StartError> {
         let api = self.config.api.as_ref();
         let api = api.ok_or_else(|| StartError::Tls("no [api] section".to_owned()))?;
         let mut clients = self.device_roots()?;
         add_catalog_cas(&mut clients, &self.named.bootstrap);
         let chain = renewal::chain(&self.config.node.data_dir, &api.pair.certificate)?;
         let key = umbel_pki::load_key(&api.pair.key)?;
-        let offered = server::api_tls(chain, key, Some(clients).filter(|all| !all.is_empty()));
+        let offered = server::api_tls(
+            chain,
+            key,
+            Some(clients).filter(|all| !all.is_empty()),
+            accepts_registered,
+        );
         offered.map_err(|error| StartError::Tls(error.to_string()))
     }
 

@@ -31,6 +31,9 @@ section!(
         streams_per_caller: usize = http().streams,
         /// HTTP connections that one caller keeps when a listener is full.
         connections_per_caller: usize = http().connections,
+        /// Concurrent HTTPS firmware downloads of one device, on each listener. A URL that names no device gets eight times as
+        /// many for each address.
+        downloads_per_device: usize = http().downloads,
         /// Memory for the event batches that one caller is uploading.
         upload_buffer_per_caller: Size = Size(http().upload_buffer as u64),
         /// Size of the audit entries that one caller causes in an hour. Administrators are exempt.
@@ -88,6 +91,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
             requests: checked(Quota::Requests, quotas.requests_per_caller as u64)?,
             streams: checked(Quota::Streams, quotas.streams_per_caller as u64)?,
             connections: checked(Quota::Connections, quotas.connections_per_caller as u64)?,
+            downloads: checked(Quota::Downloads, quotas.downloads_per_device as u64)?,
             upload_buffer: checked(Quota::UploadBuffer, quotas.upload_buffer_per_caller.0)?,
             audit_bytes_per_hour: checked(Quota::AuditBytes, audit_bytes)?,
             event_bytes_per_minute: checked(Quota::EventRate, event_bytes)?,

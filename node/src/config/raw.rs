@@ -334,6 +334,9 @@ section!(
         key: Option<PathBuf> = None,
         /// Rate limit: requests per minute for each user, program or device.
         requests_per_minute: u32 = 3000,
+        /// Maximum size of the TLS records that the listener sends, from `512B` to `16KiB`. Set it if devices with a small
+        /// buffer download firmware without requesting a record size.
+        tls_record_max: Option<Size> = None,
     }
 );
 

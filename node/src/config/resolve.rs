@@ -161,10 +161,15 @@ fn api(raw: &Raw) -> Result<Option<Api>, ConfigError> {
         return Ok(None);
     };
     let rate = raw.api.requests_per_minute;
+    let record_max = raw.api.tls_record_max.map(|size| {
+        record_bytes(size)
+            .ok_or_else(|| invalid_value("api.tls_record_max", "must be from 512B to 16KiB"))
+    });
     Ok(Some(Api {
         bind,
         pair: tls::api_certificate_files(&raw.api, &raw.tls)?,
         requests_per_minute: positive("api.requests_per_minute", rate)?,
+        tls_record_max: record_max.transpose()?,
     }))
 }
 
@@ -336,12 +341,19 @@ const fn is_secure(kind: ListenerKind) -> bool {
     )
 }
 
+fn record_bytes(Size(bytes): Size) -> Option<usize> {
+    usize::try_from(bytes)
+        .ok()
+        .filter(|bytes| (512..=16 << 10).contains(bytes))
+}
+
 fn tls_record_max(listener: &raw::Listener) -> Result<Option<usize>, ConfigError> {
-    let Some(Size(bytes)) = listener.tls_record_max else {
+    let Some(size) = listener.tls_record_max else {
         return Ok(None);
     };
-    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-    if is_secure(listener.kind) && (512..=16 << 10).contains(&bytes) {
+    if is_secure(listener.kind)
+        && let Some(bytes) = record_bytes(size)
+    {
         return Ok(Some(bytes));
     }
     let key = format!("listener `{}`", listener.name);

@@ -182,6 +182,7 @@ pub struct Api {
     /// The listener's own certificate and key, or those of `[tls]`.
     pub pair: CertificateFiles,
     pub requests_per_minute: u32,
+    pub tls_record_max: Option<usize>,
 }
 
 /// See `[aws]`.

@@ -1,14 +1,15 @@
 //! Upload and download of firmware files. Their descriptions are catalog resources.
 
-use std::{io, ops::Range, sync::Arc};
+use std::{error::Error, io, time::Duration};
 
 use axum::{Extension, Json, body::Body, extract::State, http::HeaderMap, response::Response};
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::time::error::Elapsed;
 use umbel_core::{
     artifacts::{
-        Artifact,
+        Artifact, BYTES_MAX,
         urls::{URL_LIFETIME, URL_LIFETIME_MAX},
     },
     catalog::{self, Conditions, Kind, Verb},
@@ -22,20 +23,27 @@ use super::{
     Context,
     body::JsonBody,
     catalog::{ResourcePath, problem},
-    events::{attachments::FileContent, download::respond_with},
+    events::attachments::FileContent,
     input::{Parameters, PathParams},
     openapi::problems::{ResourceErrors, WriteErrors},
     routes::{Route, routes},
 };
 use crate::{
     audit::Change,
+    downloads::{self, Download},
     problem::{Kind as ProblemKind, Problem},
+    server::body::content_length,
 };
 
-const CHUNK_BYTES: u64 = 64 << 10;
+/// An upload cannot resume, so it must outlast a short network outage.
+const UPLOAD_PAUSE_MAX: Duration = Duration::from_mins(2);
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![upload, create_url, download]
+    let mut upload = upload_route();
+    upload.policy.body_pause_max = Some(UPLOAD_PAUSE_MAX);
+    let mut all = routes![create_url, download];
+    all.push(upload);
+    all
 }
 
 /// A firmware file. An upload creates it, and only its description and device types can change.
@@ -82,7 +90,7 @@ struct Upload {
 
 /// Upload a firmware file, and create its artifact.
 ///
-/// Succeeds once the file is on three nodes, or on all nodes of a smaller cluster. Idempotent.
+/// Succeeds once the file is on a majority of the nodes, or on three. Idempotent.
 #[umbel_macros::route(
     put,
     path = "/api/v1/artifacts/{name}/content",
@@ -100,8 +108,10 @@ async fn upload(
     Extension(caller): Extension<Principal>,
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
     parameters: Parameters,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<(Extension<Change>, Json<serde_json::Value>), Problem> {
+    check_declared_size(&headers)?;
     let (query, services): (Upload, _) = (parameters.parse()?, &context.services);
     // The upload of a lost file must not open the artifact to all devices.
     let existing = services.catalog.read(|catalog| catalog.artifact(&name));
@@ -127,9 +137,7 @@ async fn upload(
             error.detail,
         )
     })?;
-    let chunks = body
-        .into_data_stream()
-        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error));
+    let chunks = body.into_data_stream().map_err(body_error);
     let spec = spec(
         services
             .cluster
@@ -160,9 +168,30 @@ async fn upload(
     Ok((Extension(audit), Json(spec.into())))
 }
 
+/// Runs before the body is read, so that the client gets no `100 Continue`.
+fn check_declared_size(headers: &HeaderMap) -> Result<(), Problem> {
+    match content_length(headers) {
+        Some(size) if size > BYTES_MAX => Err(Problem::new(ProblemKind::TooLarge)
+            .with_detail(format!("the file has {size} bytes, and the limit is 1 GiB"))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn body_error(error: axum::Error) -> io::Error {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    if causes.any(<dyn Error>::is::<Elapsed>) {
+        let seconds = UPLOAD_PAUSE_MAX.as_secs();
+        let detail =
+            format!("the upload paused for more than {seconds} seconds: upload the file again");
+        return io::Error::new(io::ErrorKind::TimedOut, detail);
+    }
+    io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
 fn file_problem(error: &io::Error) -> Problem {
     let known = [
         (io::ErrorKind::InvalidData, ProblemKind::InvalidRequest),
+        (io::ErrorKind::TimedOut, ProblemKind::RequestTimeout),
         (io::ErrorKind::StorageFull, ProblemKind::StorageFull),
     ];
     let kind = known
@@ -242,18 +271,21 @@ async fn create_url(
     }))
 }
 
-#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `downloads` reads")]
 struct Signed {
     /// The end of the URL's validity, as Unix time.
     expires: Option<String>,
+    /// The device whose job has the URL. The download uses its quota.
+    for_device: Option<String>,
     /// The signature of the URL.
     signature: Option<String>,
 }
 
 /// Download an artifact by a signed URL.
 ///
-/// Supports a single `Range`.
+/// Supports a single `Range`. Ignores unknown query parameters.
 #[umbel_macros::route(
     get,
     path = "/api/v1/artifacts/{name}/download",
@@ -269,50 +301,8 @@ struct Signed {
     )
 )]
 async fn download(
-    State(context): State<Context>,
-    PathParams(ResourcePath { name }): PathParams<ResourcePath>,
-    parameters: Parameters,
+    verified: Option<Extension<Download>>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let (query, store): (Signed, _) = (
-        parameters.parse()?,
-        Arc::clone(&context.services.cluster.0.artifacts),
-    );
-    let artifact = store.verify(
-        &name,
-        &query.expires.unwrap_or_default(),
-        &query.signature.unwrap_or_default(),
-    );
-    let artifact = artifact.ok_or_else(|| {
-        Problem::new(ProblemKind::Forbidden)
-            .with_detail("the URL is invalid or has expired: request the job again for a new one")
-    })?;
-    let busy = |detail| Problem::new(ProblemKind::Overloaded).with_detail(detail);
-    let permit = Arc::clone(&store.downloads)
-        .try_acquire_owned()
-        .map_err(|_full| busy("this node serves too many downloads: retry"))?;
-    if !store.has(&artifact).await {
-        return Err(busy("this node does not have the file yet: retry"));
-    }
-    let digest = artifact.sha256;
-    let read = |range: Range<u64>| {
-        stream::try_unfold(
-            (range, store, permit),
-            move |(range, store, permit)| async move {
-                if range.is_empty() {
-                    return Ok(None);
-                }
-                let part = range.start..range.end.min(range.start + CHUNK_BYTES);
-                let rest = part.end..range.end;
-                let mut chunks = store
-                    .files
-                    .read(&digest, vec![part])
-                    .await
-                    .map_err(|error| file_problem(&error))?;
-                Ok(chunks.pop().map(|chunk| (chunk, (rest, store, permit))))
-            },
-        )
-        .boxed()
-    };
-    respond_with((artifact.size, "application/octet-stream"), &headers, read).await
+    downloads::serve(verified, headers).await
 }

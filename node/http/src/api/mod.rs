@@ -24,6 +24,7 @@ use self::routes::Route;
 use crate::{
     audit::Audit,
     auth::{Guard, identify_requester},
+    downloads,
     limits::Limits,
     problem::Problem,
     server::{ListenerRole, layers, policy::PolicyTable},
@@ -33,7 +34,7 @@ pub use self::health::{
     monitoring::monitoring_router,
     waiting::{WaitingFor, waiting_router},
 };
-pub(crate) use self::{faces::errors::Dialect, input::PathParams};
+pub(crate) use self::{events::download::respond_with, faces::errors::Dialect, input::PathParams};
 
 mod alerts;
 mod artifacts;
@@ -156,6 +157,7 @@ pub fn router(
         | ListenerRole::Monitoring => Router::new(),
     };
     let requesters = middleware::map_request_with_state(guard.clone(), identify_requester);
+    let store = Arc::clone(&services.cluster.0.artifacts);
     let router = guard
         .protect(router, audit, services)
         .route("/api/openapi.json", get(openapi::get))
@@ -164,6 +166,7 @@ pub fn router(
         .merge(crate::console::routes(role))
         .with_state(context);
     let router = layers::with_middleware(router, policies, role, limits);
+    let router = downloads::with_verification(router, store, limits);
     let prefix: Arc<str> = limits.faces_prefix.as_str().into();
     // These layers run before routing.
     Router::new()

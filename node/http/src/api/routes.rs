@@ -28,8 +28,8 @@ use crate::{
     server::policy::{PolicyTable, RoutePolicy},
 };
 
-/// Identity providers add query parameters of their own.
-const OIDC_CALLBACK: &str = "/api/v1/login/oidc/callback";
+/// Identity providers and update clients add query parameters of their own.
+const OPEN_QUERIES: [&str; 2] = ["/api/v1/login/oidc/callback", crate::downloads::PATH];
 
 /// The unit tests only read route policies. Leaving out handlers and schemas avoids compiling them a second time.
 const HAS_HANDLERS: bool = !cfg!(test);
@@ -123,7 +123,7 @@ impl Route {
     async fn serve(&self, request: Request, context: Context) -> Result<Response, Problem> {
         let (mut parts, body) = request.into_parts();
         // A misspelled parameter must not be ignored. Probes and `/metrics` accept any parameters.
-        if self.path.starts_with("/api/") && self.path != OIDC_CALLBACK {
+        if self.path.starts_with("/api/") && !OPEN_QUERIES.contains(&self.path.as_str()) {
             let parameters = Parameters::from_request_parts(&mut parts, &()).await?;
             parameters.allow_only(&[], &self.query_names())?;
         }

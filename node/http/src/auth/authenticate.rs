@@ -20,6 +20,7 @@ use umbel_services::{
 
 use super::{AuthMode, Cookie, Guard, revalidation::Credential};
 use crate::{
+    downloads::Download,
     problem::{Kind, Problem},
     server::{ClientAddress, Peer, layers::is_local_host, policy::RoutePolicy},
 };
@@ -116,6 +117,13 @@ pub(super) async fn authenticate(
     next: Next,
 ) -> Response {
     let (mut parts, body) = request.into_parts();
+    if parts.extensions.get::<Download>().is_some() {
+        // The signed URL is the credential, and downloads have their own limits.
+        parts.extensions.insert(Principal::anonymous());
+        parts.extensions.insert(AuthContext::anonymous(None));
+        return next.run(Request::from_parts(parts, body)).await;
+    }
+
     let policy = parts.extensions.get::<RoutePolicy>();
     let is_diagnostic = parts.method == "GET" && policy.is_some_and(|policy| policy.diagnostic);
     let asker = guard.identify_caller(&parts).await;

@@ -9,12 +9,14 @@ use axum::{
     http::{HeaderValue, Method, StatusCode, header},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
+    routing::get,
 };
 use umbel_pki::sigv4::Signature;
 use umbel_services::Services;
 
 use self::error::Exception;
 use crate::{
+    downloads,
     limits::Limits,
     server::{ListenerRole, layers, policy::PolicyTable},
 };
@@ -56,15 +58,15 @@ pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Li
         Some(control) => control.router(Arc::clone(&services), limits, &mut policies),
         None => routes::router(data::policy_routes(), &mut policies),
     };
+    let store = Arc::clone(&services.cluster.0.artifacts);
     let divert =
         middleware::from_fn_with_state((services, data::policy_routes().into()), data::divert);
-    layers::with_middleware(
-        router.route_layer(divert),
-        policies,
-        ListenerRole::Aws,
-        limits,
-    )
-    .layer(middleware::from_fn(allow_browsers))
+    let router = router
+        .route_layer(divert)
+        .route(downloads::PATH, get(downloads::serve));
+
+    let router = layers::with_middleware(router, policies, ListenerRole::Aws, limits);
+    downloads::with_verification(router, store, limits).layer(middleware::from_fn(allow_browsers))
 }
 
 /// Returns the error for a signed request with an unknown path. `ResourceNotFoundException` would

@@ -13,6 +13,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use super::read_allowance::ReadAllowance;
+
 /// A younger connection is never closed. Otherwise, in a storm of connects from one address, no handshake would finish.
 const AGE_MIN: Duration = Duration::from_secs(1);
 
@@ -46,6 +48,7 @@ pub(crate) struct ConnectionHandle(Arc<Registration>);
 
 struct Registration {
     seats: ConnectionTable,
+    read_allowance: ReadAllowance,
     number: u64,
     signals: Arc<Signals>,
 }
@@ -65,6 +68,7 @@ impl ConnectionTable {
         self.0.lock().insert(number, entry);
         ConnectionHandle(Arc::new(Registration {
             seats: self.clone(),
+            read_allowance: ReadAllowance::default(),
             number,
             signals,
         }))
@@ -145,7 +149,11 @@ impl ConnectionHandle {
         }
     }
 
-    pub(super) fn set_idle(&self, is_idle: bool) {
+    pub(crate) fn read_allowance(&self) -> &ReadAllowance {
+        &self.0.read_allowance
+    }
+
+    pub(crate) fn set_idle(&self, is_idle: bool) {
         if let Some(entry) = self.0.seats.0.lock().get_mut(&self.0.number) {
             entry.has_request = true;
             entry.idle_since = is_idle.then(Instant::now);

@@ -2,16 +2,16 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use rustls::server::Acceptor;
+use rustls::pki_types::CertificateDer;
 use tokio::{
     io::AsyncBufReadExt as _,
     net::TcpStream,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     time::timeout,
 };
-use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+use tokio_rustls::server::TlsStream;
 use umbel_core::overload::Load;
-use umbel_mqtt::transport::tls::{HandshakeError, HandshakeLimiter};
+use umbel_mqtt::transport::tls::{HandshakeError, HandshakeLimiter, read_client_hello};
 
 use super::{ListenerRole, ReloadableTls, SharedConnection, count_refused};
 use crate::{limits::Limits, metrics as names};
@@ -46,6 +46,14 @@ impl TlsHandshakes {
         })
     }
 
+    /// Whether the requests of a connection may use its client certificate.
+    pub(super) fn keeps_chain(&self, chain: &[CertificateDer<'_>]) -> bool {
+        self.tls
+            .verifier
+            .as_ref()
+            .is_none_or(|access| access.is_signed_by_ca(chain))
+    }
+
     /// Runs a handshake, and counts its failure.
     pub(super) async fn run(
         &self,
@@ -53,10 +61,10 @@ impl TlsHandshakes {
         address: SocketAddr,
     ) -> Option<TlsStream<TcpStream>> {
         let handshake = async {
-            let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
-                .await
-                .map_err(HandshakeError::Tls)?;
-            let config = self.tls.0.load().for_client(&start.client_hello());
+            let (start, config) = read_client_hello(stream, self.limits.tls_record_max, |hello| {
+                self.tls.config.load().for_client(hello)
+            })
+            .await?;
             self.limiter.finish(start, config, || (), || false).await
         };
         let result = timeout(self.limits.header_timeout, Box::pin(handshake)).await;

@@ -39,6 +39,7 @@ use super::{
 use crate::{
     api::Dialect,
     aws::{AwsError, unknown_operation},
+    downloads::Download,
     limits::{Limits, REQUEST_ID_BYTES_MAX},
     metrics as names,
     problem::{self, Kind, Problem},
@@ -210,8 +211,9 @@ impl MiddlewareState {
             take_slot(&self.uploads)
         })
         .await?;
-        // Probes are exempt, so that a busy node does not appear dead.
-        let _slot = (!is_probe).then(|| take_slot(&self.slots)).transpose()?;
+        // Probes are exempt, so that a busy node does not appear dead. Downloads have their own slots.
+        let needs_slot = !is_probe && parts.extensions.get::<Download>().is_none();
+        let _slot = needs_slot.then(|| take_slot(&self.slots)).transpose()?;
         let request = Request::from_parts(parts, Body::from(body));
         Self::run(request, next, id, self.limits.answer_timeout).await
     }
@@ -221,7 +223,11 @@ impl MiddlewareState {
         // A client that waits for `100 Continue` may not have sent the body.
         let is_waiting = request.headers().contains_key(header::EXPECT);
         let (parts, body) = request.into_parts();
-        let (lent, body) = streamed_body::SharedBody::new(body, self.limits.body_timeout);
+        let policy = parts.extensions.get::<RoutePolicy>();
+        let pause_max = policy
+            .and_then(|policy| policy.body_pause_max)
+            .unwrap_or(self.limits.body_timeout);
+        let (lent, body) = streamed_body::SharedBody::new(body, pause_max);
         let request = Request::from_parts(parts, body);
         let answer = Self::run(request, next, id, streamed_body::STREAMED_BODY_TIMEOUT).await;
         let is_stalled = |answer: &Response| answer.status() == StatusCode::REQUEST_TIMEOUT;

@@ -19,10 +19,9 @@ use axum::{
 };
 use futures_util::future::OptionFuture;
 use hyper::{Request, body::Incoming, server::conn::http1, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     task::JoinHandle,
@@ -34,7 +33,11 @@ use umbel_core::{overload::Cause, quota::Quota, supervision::critical};
 
 use umbel_services::access::address_key;
 
-use self::{connections::ConnectionTable, handshake::TlsHandshakes, write_timeout::WriteTimeout};
+use self::{
+    connections::ConnectionTable,
+    handshake::TlsHandshakes,
+    write_timeout::{Socket, WriteTimeout},
+};
 use crate::{limits::Limits, metrics as names};
 
 pub(crate) use self::connections::ConnectionHandle;
@@ -46,6 +49,7 @@ mod handshake;
 pub(crate) mod layers;
 pub(crate) mod overload;
 pub(crate) mod policy;
+mod read_allowance;
 mod streamed_body;
 mod tls;
 mod write_timeout;
@@ -330,6 +334,7 @@ async fn serve_tls(
         .get_ref()
         .1
         .peer_certificates()
+        .filter(|chain| door.tls.as_ref().is_none_or(|tls| tls.keeps_chain(chain)))
         .unwrap_or_default()
         .into();
     serve_http(
@@ -351,7 +356,7 @@ async fn serve_http<S>(
     peer: Peer,
     (origin, seat): (ClientAddress, &ConnectionHandle),
 ) where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    S: Socket + Send + 'static,
 {
     let router = door.router.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
@@ -367,10 +372,15 @@ async fn serve_http<S>(
             Ok::<_, Infallible>(response)
         }
     });
-    let io = TokioIo::new(WriteTimeout::new(stream, door.limits.write_timeout));
+    let allowance = seat.read_allowance();
+    let io = TokioIo::new(WriteTimeout::new(
+        stream,
+        door.limits.write_timeout,
+        allowance.clone(),
+    ));
     let mut builder = http1::Builder::new();
     builder
-        .timer(TokioTimer::new())
+        .timer(allowance.clone())
         .header_read_timeout(door.limits.header_timeout)
         .max_buf_size(door.limits.header_bytes_max.max(BUFFER_BYTES_MIN))
         // EST clients based on Cisco's libest match `Content-Type` case-sensitively, and cameras

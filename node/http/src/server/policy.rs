@@ -3,7 +3,7 @@
 //! Each route declares its policy beside its handler. The outermost layer adds the policy to the request's extensions.
 //! Authorization denies a request that has none.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use axum::{
     extract::{MatchedPath, Request},
@@ -74,6 +74,8 @@ pub(crate) struct RoutePolicy {
     pub(crate) open_to_network: bool,
     /// The body is too large to buffer before authentication. The handler reads it and limits its size.
     pub(crate) streamed_body: bool,
+    /// The longest pause in a streamed body. Default: the body timeout of the listener.
+    pub(crate) body_pause_max: Option<Duration>,
     /// A node with a stale catalog still authorizes this read. Operators need it to diagnose the lost quorum.
     pub(crate) diagnostic: bool,
 }
@@ -85,6 +87,7 @@ impl RoutePolicy {
             audit: None,
             open_to_network: false,
             streamed_body: false,
+            body_pause_max: None,
             diagnostic: false,
         }
     }

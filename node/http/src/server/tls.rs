@@ -10,6 +10,7 @@ use rustls::{
 };
 use thiserror::Error;
 use umbel_pki::ServerTls;
+use umbel_services::identity::AccessControl;
 
 /// The protocol that AWS clients request on a port shared with MQTT, and plain HTTP.
 const ALPN: [&[u8]; 2] = [b"x-amzn-http-ca", b"http/1.1"];
@@ -51,13 +52,17 @@ pub fn any_issuer_tls(
 }
 
 /// Builds TLS for the API. Client certificates are optional, and must be issued by a CA in
-/// `devices`.
+/// `devices`. With `accepts_any_issuer`, the listener must use [`ReloadableTls::verified_by`].
 pub fn api_tls(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     devices: Option<RootCertStore>,
+    accepts_any_issuer: bool,
 ) -> Result<Arc<ServerTls>, TlsError> {
     let verifier = match devices {
+        Some(authorities) if accepts_any_issuer => {
+            umbel_pki::hinting_verifier(Arc::new(authorities))?
+        },
         Some(authorities) => umbel_pki::client_verifier(Arc::new(authorities), true)?,
         None => WebPkiClientVerifier::no_client_auth(),
     };
@@ -105,16 +110,32 @@ fn build_tls(
 }
 
 /// A TLS configuration that can be replaced at runtime. Open connections are unaffected.
-#[derive(Clone, Debug)]
-pub struct ReloadableTls(pub(super) Arc<ArcSwap<ServerTls>>);
+#[derive(Clone)]
+pub struct ReloadableTls {
+    pub(super) config: Arc<ArcSwap<ServerTls>>,
+    pub(super) verifier: Option<Arc<AccessControl>>,
+}
 
 impl ReloadableTls {
     pub fn new(config: Arc<ServerTls>) -> Self {
-        Self(Arc::new(ArcSwap::new(config)))
+        Self {
+            config: Arc::new(ArcSwap::new(config)),
+            verifier: None,
+        }
+    }
+
+    /// Verifies each client chain after the handshake. A client with an untrusted chain continues without a certificate,
+    /// which is enough for a signed URL.
+    #[must_use]
+    pub fn verified_by(self, access: Arc<AccessControl>) -> Self {
+        Self {
+            verifier: Some(access),
+            ..self
+        }
     }
 
     /// Uses `config` for all subsequent handshakes.
     pub fn replace(&self, config: Arc<ServerTls>) {
-        self.0.store(config);
+        self.config.store(config);
     }
 }

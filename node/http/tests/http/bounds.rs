@@ -83,6 +83,29 @@ async fn body_timeout_is_408() {
 }
 
 #[tokio::test]
+async fn a_firmware_upload_may_pause_but_not_exceed_its_size_limit() {
+    let limits = Limits {
+        body_timeout: Duration::from_millis(10),
+        ..Limits::default()
+    };
+    let api = Api::with(&limits).await;
+    let digest = hex::encode(ring::digest::digest(&ring::digest::SHA256, b"firmware"));
+    let uri = format!("/api/v1/artifacts/v2/content?version=2&sha256={digest}");
+    let chunks = stream::iter(["firm", "ware"]).then(|chunk| async move {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        Ok::<_, std::io::Error>(chunk)
+    });
+    let response = call(&api.router, "PUT", &uri, &[], Body::from_stream(chunks)).await;
+    let files = &api.node.services.cluster.0.artifacts.files;
+    let stored = files.path(&hex::FromHex::from_hex(digest).expect("a digest"));
+    assert!(stored.exists(), "{response:?}");
+
+    let announced = [("content-length", "3221225472"), ("expect", "100-continue")];
+    let response = call(&api.router, "PUT", &uri, &announced, "").await;
+    response.assert_problem(413, "too-large");
+}
+
+#[tokio::test]
 async fn truncated_body_is_400() {
     let api = Api::new().await;
     let broken = stream::iter([Ok("{"), Err(std::io::Error::other("gone"))]);

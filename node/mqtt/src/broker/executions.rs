@@ -40,10 +40,12 @@ impl Connections {
         }
         let (device, (asked, request)) = jobs::from_mqtt(&message.topic, &message.payload)?;
         let (client, topic) = (client.clone(), message.topic.clone());
-        Some(
-            self.forward(message, (device.into(), request), move |this, answer| {
+        Some(self.forward(
+            message,
+            (device.clone().into(), request),
+            move |this, answer| {
                 let now = this.common.now();
-                let fill = |document: &str| this.common.extensions.fill_urls(document);
+                let fill = |document: &str| this.common.extensions.fill_urls(document, &device);
                 let answer = answer.and_then(|reply| asked.fill_document(reply, fill));
                 let (word, payload) = match answer {
                     Ok(reply) => ("accepted", asked.accepted(&reply, JobTransport::Mqtt, now)),
@@ -53,8 +55,8 @@ impl Connections {
                 let answer =
                     Message::from_cluster(format!("{topic}/{word}"), payload, Qos::AtMostOnce, now);
                 this.send_direct(&client, answer);
-            }),
-        )
+            },
+        ))
     }
 
     fn forward(

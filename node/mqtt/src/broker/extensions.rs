@@ -8,7 +8,11 @@ use std::{
 
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
-    artifacts::streams, cluster::Release, ids::ClientId, message::Message, streams::Author,
+    artifacts::streams,
+    cluster::Release,
+    ids::{ClientId, DeviceId},
+    message::Message,
+    streams::Author,
     time::Timestamp,
 };
 
@@ -42,7 +46,7 @@ pub trait Artifacts: Send + Sync {
     fn stream(self: Arc<Self>, client: ClientId, request: streams::Request);
 
     /// Replaces the URL placeholders of a job document. Returns `None` unless it can fill all.
-    fn fill_urls(&self, document: &str) -> Option<String>;
+    fn fill_urls(&self, document: &str, device: &DeviceId) -> Option<String>;
 
     /// Extends the cluster's download URLs in a job document by the time since `signed_at`.
     fn renew_urls(&self, document: &str, signed_at: Timestamp) -> String;
@@ -63,17 +67,21 @@ impl Extensions {
         }
     }
 
-    pub(crate) fn fill_urls(&self, document: &str) -> Option<String> {
+    pub(crate) fn fill_urls(&self, document: &str, device: &DeviceId) -> Option<String> {
         match self.artifacts.get() {
-            Some(artifacts) => artifacts.fill_urls(document),
+            Some(artifacts) => artifacts.fill_urls(document, device),
             None => Some(document.to_owned()),
         }
     }
 
     /// Fills in the job document of a notification that enters the cluster.
     pub(crate) fn fill_notification(&self, message: &mut Message) {
-        if let Some((head, document)) = split_notification(message)
-            && let Some(filled) = self.fill_urls(document)
+        if let Some(Notification {
+            device,
+            head,
+            document,
+        }) = split_notification(message)
+            && let Some(filled) = self.fill_urls(document, &device)
         {
             message.payload = [head, &filled].concat().into();
         }
@@ -83,11 +91,17 @@ impl Extensions {
     /// Returns `None` if a placeholder would remain.
     pub(crate) fn for_delivery<'a>(&self, message: &'a Message) -> Option<Cow<'a, Message>> {
         if message.publisher.is_none()
-            && let Some((head, document)) = split_notification(message)
+            && let Some(Notification {
+                device,
+                head,
+                document,
+            }) = split_notification(message)
             && let Some(artifacts) = self.artifacts.get()
         {
-            let renewed =
-                artifacts.fill_urls(&artifacts.renew_urls(document, message.received_at))?;
+            let renewed = artifacts.fill_urls(
+                &artifacts.renew_urls(document, message.received_at),
+                &device,
+            )?;
             let payload = [head, &renewed].concat().into();
             return Some(Cow::Owned(Message {
                 payload,
@@ -98,13 +112,27 @@ impl Extensions {
     }
 }
 
-/// Splits a `notify-next` at its job document. The text before it can come from the device, and gets no URL.
-fn split_notification(message: &Message) -> Option<(&str, &str)> {
-    if !message.topic.ends_with("/jobs/notify-next") || !message.topic.starts_with("$aws/things/") {
-        return None;
-    }
+/// A `notify-next`, split at its job document.
+struct Notification<'a> {
+    device: DeviceId,
+    /// This text can come from the device, and gets no URL.
+    head: &'a str,
+    document: &'a str,
+}
+
+fn split_notification(message: &Message) -> Option<Notification<'_>> {
+    let levels = message
+        .topic
+        .strip_suffix("/jobs/notify-next")?
+        .strip_prefix("$aws/things/")?;
+    let device = DeviceId::parse(levels).ok()?;
     let text = str::from_utf8(&message.payload).ok()?;
-    text.split_at_checked(text.find("\"jobDocument\":{")?)
+    let (head, document) = text.split_at_checked(text.find("\"jobDocument\":{")?)?;
+    Some(Notification {
+        device,
+        head,
+        document,
+    })
 }
 
 impl Broker {

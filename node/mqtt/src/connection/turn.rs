@@ -3,6 +3,7 @@
 use std::{
     pin::{Pin, pin},
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use rustix::event::PollFlags;
@@ -23,6 +24,10 @@ use crate::{
     reason::ReasonCode,
     transport::websocket,
 };
+
+/// Extends the write timeout for a client of file streams. The largest response takes three minutes at 1 kB/s, and a
+/// socket shows progress only after much of its buffer has drained.
+const FILE_STREAM_GRACE: Duration = Duration::from_mins(5);
 
 /// Maximum number of read-write rounds before yielding.
 const ROUNDS_PER_TURN: usize = 16;
@@ -103,9 +108,14 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             // The server is applying backpressure, so the client does not count as silent.
             self.heard = now;
         }
+        let stalled = match self.stalled {
+            Some(since) if self.out.has_file_blocks => Some(since + FILE_STREAM_GRACE),
+            other => other,
+        };
+
         // After a pause or an overload, tokio fires all due timers but fetches only some socket
         // events. The client is not at fault if its socket is waiting for the server.
-        match ready!(self.timer.poll(cx, now, self.heard, self.stalled)) {
+        match ready!(self.timer.poll(cx, now, self.heard, stalled)) {
             Expired::KeepAlive if self.stream.is_socket_ready(PollFlags::IN) => self.heard = now,
             Expired::WriteStall if self.stream.is_socket_ready(PollFlags::OUT) => {
                 self.stalled = Some(now);

@@ -3,47 +3,42 @@
 pub(crate) mod availability;
 mod files;
 pub(crate) mod replication;
+pub(crate) mod status;
+mod streams;
+mod verification;
 
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use ring::hmac;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use umbel_actors::ports::Clock;
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     artifacts::{
         Artifact,
-        streams::{Rejection, Request, Response},
+        streams::Request,
         urls::{self, SignedPath},
     },
     catalog::{Catalog, Kind},
-    ids::{ClientId, Name},
-    message::{Message, Qos},
+    cluster::Release,
+    ids::{ClientId, DeviceId, Name},
     rollouts::Availability,
     time::Timestamp,
 };
 use umbel_mqtt::broker::{Broker, extensions::Artifacts};
 
-pub use self::{files::Files, replication::start};
-use crate::certificates::Vault;
-
-/// File stream requests that wait for the disk. They hold no data yet.
-const STREAM_REQUESTS_MAX: usize = 4_096;
-/// Concurrent HTTPS downloads. They leave most connections of the listener to the API.
-const DOWNLOADS_MAX: usize = 256;
-const UNAVAILABLE: Rejection = (
-    "InternalError",
-    "this node does not have the file yet: retry",
-);
+pub use self::{files::Files, replication::start, status::ArtifactStatus};
+use crate::{certificates::Vault, identity::AccessControl};
 
 pub struct ArtifactStore {
     pub files: Files,
-    pub downloads: Arc<Semaphore>,
-    stream_requests: Arc<Semaphore>,
+    stream_requests: parking_lot::Mutex<streams::RequestQueues>,
+    /// Looks up the types of devices.
+    access: OnceLock<Weak<AccessControl>>,
     fetching: tokio::sync::Mutex<()>,
     availability: parking_lot::Mutex<Availability>,
     /// Signals an upload through this node. The upload of a lost file does not change the catalog.
@@ -63,8 +58,8 @@ impl ArtifactStore {
     ) -> Arc<Self> {
         Arc::new(Self {
             files: Files::new(data_dir),
-            downloads: Arc::new(Semaphore::new(DOWNLOADS_MAX)),
-            stream_requests: Arc::new(Semaphore::new(STREAM_REQUESTS_MAX)),
+            access: OnceLock::new(),
+            stream_requests: parking_lot::Mutex::new(streams::RequestQueues::new()),
             fetching: tokio::sync::Mutex::default(),
             availability: parking_lot::Mutex::default(),
             uploads: watch::Sender::new(()),
@@ -98,21 +93,24 @@ impl ArtifactStore {
         self.availability.lock().clone()
     }
 
-    /// Whether the file is on this node's disk.
+    /// Whether this node has an intact replica.
     pub async fn has(&self, artifact: &Artifact) -> bool {
-        self.files.size(&artifact.sha256).await == Some(artifact.size)
+        self.files.is_intact(&artifact.sha256, artifact.size).await
     }
 
     /// Returns an artifact, and the key and text of its URL's signature. A URL is not valid for a later file of the same name.
-    fn signing_input(&self, name: &Name, expires: u64) -> Option<(Artifact, hmac::Key, String)> {
-        let (artifact, secret) = (
-            self.catalog().artifact(name)?,
-            Vault::known_sealing_key(self.catalog.upgrade()?.as_ref())?,
+    fn signing_input(&self, path: &SignedPath) -> Option<(Artifact, hmac::Key, String)> {
+        let artifact = self.catalog().artifact(&path.artifact)?;
+        let secret = Vault::known_sealing_key(self.catalog.upgrade()?.as_ref())?;
+        let mut text = format!(
+            "artifact download {} {} {}",
+            path.artifact,
+            hex::encode(artifact.sha256),
+            path.expires
         );
-        let text = format!(
-            "artifact download {name} {} {expires}",
-            hex::encode(artifact.sha256)
-        );
+        if let Some(device) = &path.device {
+            text.extend([" ", device.as_str()]);
+        }
         Some((
             artifact,
             hmac::Key::new(hmac::HMAC_SHA256, secret.expose()),
@@ -120,67 +118,36 @@ impl ArtifactStore {
         ))
     }
 
-    /// Returns the path and query of a download URL.
+    /// Returns the path and query of a download URL that names no device.
     pub fn sign(&self, name: &Name, until: Timestamp) -> Option<String> {
-        let expires = until.seconds();
-        let (_, key, text) = self.signing_input(name, expires)?;
-        let path = SignedPath {
+        self.sign_for(name, until, None)
+    }
+
+    fn sign_for(&self, name: &Name, until: Timestamp, device: Option<&DeviceId>) -> Option<String> {
+        // A node of release 0.3 rejects a URL that names a device.
+        let is_supported = self.broker.upgrade()?.oldest_release() >= Release::V0_4;
+        let mut path = SignedPath {
             artifact: name.clone(),
-            expires,
-            signature: hex::encode(hmac::sign(&key, text.as_bytes())),
+            expires: until.seconds(),
+            device: device.filter(|_| is_supported).cloned(),
+            signature: String::new(),
         };
+        let (_, key, text) = self.signing_input(&path)?;
+        path.signature = hex::encode(hmac::sign(&key, text.as_bytes()));
         Some(path.to_text())
     }
 
     /// Returns the artifact of a URL that is valid now.
-    pub fn verify(&self, name: &Name, expires: &str, signature: &str) -> Option<Artifact> {
-        let expires = expires
-            .parse()
-            .ok()
-            .filter(|expires| self.clock.shared().seconds() < *expires)?;
-        self.verify_signature(name, expires, signature)
+    pub fn verify(&self, path: &SignedPath) -> Option<Artifact> {
+        self.verify_signature(path)
+            .filter(|_| self.clock.shared().seconds() < path.expires)
     }
 
-    fn verify_signature(&self, name: &Name, expires: u64, signature: &str) -> Option<Artifact> {
-        let (artifact, key, text) = self.signing_input(name, expires)?;
-        hmac::verify(&key, text.as_bytes(), &hex::decode(signature).ok()?)
+    fn verify_signature(&self, path: &SignedPath) -> Option<Artifact> {
+        let (artifact, key, text) = self.signing_input(path)?;
+        hmac::verify(&key, text.as_bytes(), &hex::decode(&path.signature).ok()?)
             .ok()
             .map(|()| artifact)
-    }
-
-    async fn serve(&self, request: &Request) -> Result<Vec<Response>, Rejection> {
-        let artifact = request
-            .stream
-            .parse()
-            .ok()
-            .and_then(|name| self.catalog().artifact(&name));
-        let artifact = artifact.ok_or((
-            "ResourceNotFound",
-            "there is no artifact with the name of this stream",
-        ))?;
-        if request.is_describe {
-            return Ok(vec![request.description(&artifact)]);
-        }
-        let (indexes, ranges): (Vec<_>, _) = request.blocks(artifact.size)?.into_iter().unzip();
-        let blocks = self
-            .files
-            .read(&artifact.sha256, ranges)
-            .await
-            .map_err(|_missing| UNAVAILABLE)?;
-        Ok(indexes
-            .into_iter()
-            .zip(blocks)
-            .map(|(index, block)| request.data(index, &block))
-            .collect())
-    }
-
-    fn respond(&self, client: &ClientId, (topic, payload): Response) {
-        if let Some(broker) = self.broker.upgrade() {
-            broker.send_direct(
-                client,
-                Message::from_cluster(topic, payload, Qos::AtMostOnce, self.clock.shared()),
-            );
-        }
     }
 }
 
@@ -190,38 +157,24 @@ impl Artifacts for ArtifactStore {
         if self.catalog().snapshot(Kind::Artifact).is_empty() {
             return;
         }
-        let Ok(permit) = Arc::clone(&self.stream_requests).try_acquire_owned() else {
-            return self.respond(
-                &client,
-                request.rejected(("RequestThrottled", "too many downloads: retry")),
-            );
-        };
-        tokio::spawn(async move {
-            for response in self
-                .serve(&request)
-                .await
-                .unwrap_or_else(|rejection| vec![request.rejected(rejection)])
-            {
-                self.respond(&client, response);
-            }
-            drop(permit);
-        });
+        self.enqueue(client, request);
     }
 
-    fn fill_urls(&self, document: &str) -> Option<String> {
+    fn fill_urls(&self, document: &str, device: &DeviceId) -> Option<String> {
         urls::fill(document, |name, lifetime| {
-            self.sign(name, self.clock.shared() + lifetime)
+            self.sign_for(name, self.clock.shared() + lifetime, Some(device))
         })
     }
 
     fn renew_urls(&self, document: &str, signed_at: Timestamp) -> String {
         urls::renew(document, |path| {
             // The signature covers the digest, so a renewed URL never leads to another file.
-            self.verify_signature(&path.artifact, path.expires, &path.signature)?;
+            self.verify_signature(path)?;
             let expiry = Timestamp::from_millis(path.expires.saturating_mul(1_000));
-            self.sign(
+            self.sign_for(
                 &path.artifact,
                 expiry + self.clock.shared().since(signed_at),
+                path.device.as_ref(),
             )
         })
     }

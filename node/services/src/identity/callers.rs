@@ -1,8 +1,9 @@
 //! Authenticates each HTTPS request of a device by its certificate.
 
 use hyper::http::request::Parts;
+use rustls::pki_types::CertificateDer;
 use umbel_actors::{Refused, ports::BoxFuture};
-use umbel_core::ids::ClientId;
+use umbel_core::ids::{ClientId, DeviceId};
 
 use super::{AccessControl, AuthMethod, Authenticated, Credential, Source, registered::Trust};
 use crate::{
@@ -76,7 +77,22 @@ impl AccessControl {
         Box::pin(self.authenticate_caller(source))
     }
 
-    /// Whether the AWS API accepts registered certificates. Its TLS handshake then verifies no chain.
+    /// Whether a device CA or a bootstrap CA has signed a chain that is valid now.
+    pub fn is_signed_by_ca(&self, chain: &[CertificateDer<'_>]) -> bool {
+        self.authorities.verifies(chain, self.clock.wall())
+    }
+
+    /// Reads the type of a device from its shard owner.
+    pub(crate) async fn registered_type(
+        &self,
+        device: &DeviceId,
+    ) -> Result<Option<String>, Refused> {
+        let registry = self.registry.get().ok_or(Refused::Stopping)?;
+        let attributes = registry.attributes(device).await?;
+        Ok(attributes.and_then(|attributes| attributes.device_type))
+    }
+
+    /// Whether the node accepts registered certificates. The TLS handshakes of its APIs then verify no chain.
     pub fn accepts_registered(&self) -> bool {
         self.rules
             .values()

@@ -98,8 +98,9 @@ impl JobsDataRequest {
             .executions()?
             .request(&device, request?)
             .await??;
-        let reply =
-            asked.fill_document(reply, |text| services.cluster.0.artifacts.fill_urls(text))?;
+        let reply = asked.fill_document(reply, |text| {
+            services.cluster.0.artifacts.fill_urls(text, &self.thing)
+        })?;
         let body = asked.accepted(&reply, JobTransport::Http, services.clock.wall());
         Ok(([(header::CONTENT_TYPE, "application/json")], body).into_response())
     }

@@ -141,6 +141,20 @@ async fn a_client_that_does_not_read_is_cut_after_the_stall_limit() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_of_file_streams_has_time_to_read_the_largest_response() {
+    let mut served = served_with(Limits::default(), 1024);
+    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 10).await;
+    let start = Instant::now();
+    served.admission.deliver(10_000);
+    served.admission.change(|script| {
+        script.deliveries[0].topic = "$aws/things/a/streams/s/data/cbor".into();
+    });
+    served.task.await.expect("no panic");
+    assert!((320..=322).contains(&start.elapsed().as_secs()));
+    assert_eq!(served.admission.closed(), [CloseCause::WriteStalled]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_session_can_end_a_connection_that_is_stalled() {
     let mut served = served_with(Limits::default(), 1024);
     mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;

@@ -13,7 +13,10 @@ use rustls::{
     server::{Acceptor, ClientHello, WebPkiClientVerifier},
 };
 use thiserror::Error;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
 use tokio_rustls::{LazyConfigAcceptor, StartHandshake, server::TlsStream};
 use umbel_pki::ServerTls;
 
@@ -172,10 +175,32 @@ pub enum HandshakeError {
     Overloaded,
 }
 
-/// Runs one handshake. Record payloads are limited to `record_bytes_max`, or to the client's limit
-/// if it is lower.
-pub(crate) async fn accept<S: Stream>(
+/// Reads the `ClientHello` and selects the configuration. Record payloads are limited to `record_bytes_max`, or to the
+/// client's limit if it is lower.
+pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
+    record_bytes_max: Option<usize>,
+    select: impl FnOnce(&ClientHello<'_>) -> Arc<ServerConfig>,
+) -> Result<(StartHandshake<S>, Arc<ServerConfig>), HandshakeError> {
+    let recorded = RecordingStream::new(&mut stream);
+    let start = LazyConfigAcceptor::new(Acceptor::default(), recorded)
+        .await
+        .map_err(HandshakeError::Tls)?;
+    let requested = record_size::parse_record_limit(&start.io.seen);
+    let accepted = start.accepted;
+    let start = StartHandshake::from_parts(accepted, stream);
+
+    let mut config = select(&start.client_hello());
+    if let Some(payload) = requested.into_iter().chain(record_bytes_max).min() {
+        Arc::make_mut(&mut config).max_fragment_size =
+            Some(payload.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);
+    }
+    Ok((start, config))
+}
+
+/// Runs one handshake.
+pub(crate) async fn accept<S: Stream>(
+    stream: S,
     (handle, record_bytes_max): (&TlsHandle, Option<usize>),
     limiter: &HandshakeLimiter,
     idle: &IdleTimer,
@@ -183,18 +208,8 @@ pub(crate) async fn accept<S: Stream>(
     limits: &Limits,
 ) -> Result<TlsStream<S>, HandshakeError> {
     let handshake = async {
-        let recorded = RecordingStream::new(&mut stream);
-        let start = LazyConfigAcceptor::new(Acceptor::default(), recorded)
-            .await
-            .map_err(HandshakeError::Tls)?;
-        let asked = record_size::parse_record_limit(&start.io.seen);
-        let accepted = start.accepted;
-        let start = StartHandshake::from_parts(accepted, stream);
-        let mut config = handle.for_client(&start.client_hello());
-        if let Some(payload) = asked.into_iter().chain(record_bytes_max).min() {
-            Arc::make_mut(&mut config).max_fragment_size =
-                Some(payload.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);
-        }
+        let (start, config) =
+            read_client_hello(stream, record_bytes_max, |hello| handle.for_client(hello)).await?;
         idle.begin_tls();
         limiter
             .finish(start, config, || idle.pause(), has_backlog)
