@@ -24,9 +24,9 @@ struct Fleet {
 }
 
 /// `umbel-edge run`, killed when dropped.
-struct Agent {
-    child: Child,
-    log: PathBuf,
+pub(super) struct Agent {
+    pub(super) child: Child,
+    pub(super) log: PathBuf,
 }
 
 impl Fleet {

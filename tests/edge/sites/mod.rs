@@ -3,7 +3,9 @@
 mod certificates;
 mod deletions;
 mod failures;
+mod firmware;
 mod long_outage;
+mod mixed_fleet;
 mod remote_operations;
 mod sync;
 
