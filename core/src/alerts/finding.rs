@@ -305,6 +305,16 @@ impl Finding {
         )
     }
 
+    /// The state of the firmware files, as a separate group of the rule for nodes.
+    pub fn for_firmware(is_healthy: bool, summary: &str) -> Self {
+        let level = if is_healthy {
+            Level::Clear
+        } else {
+            Level::Breached
+        };
+        Self::new("firmware", level, summary)
+    }
+
     /// The state of the scheduled backups, as a separate group of the rule for nodes.
     pub fn for_backups(is_overdue: bool, summary: &str) -> Self {
         let level = if is_overdue {

@@ -127,6 +127,20 @@ fn a_job_has_a_signed_url_and_needs_the_new_version(node: &Member, image: &[u8])
     wait_for(node, "rollouts/by-url/executions", "not the new version");
 }
 
+/// Keeps the modification time and the CRC-32, so that only the agent's SHA-256 finds the damage.
+fn corrupt_undetectably(path: &Path) {
+    const CRC_POLYNOMIAL: [u8; 5] = [0x41, 0x06, 0x71, 0xdb, 0x01];
+    let mut bytes = fs::read(path).unwrap();
+    for (byte, mask) in bytes.iter_mut().zip(CRC_POLYNOMIAL) {
+        *byte ^= mask;
+    }
+
+    let mut file = fs::File::options().write(true).open(path).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    copy(&mut bytes.as_slice(), &mut file).unwrap();
+    file.set_modified(modified).unwrap();
+}
+
 fn the_first_failure_stops_the_rollout(node: &Member, devices: &[&str]) {
     roll_out(node, "bad", "v3", devices);
     wait_for(node, "rollouts/bad/status", "\"state\":\"paused\"");
@@ -197,15 +211,10 @@ fn a_rollout_survives_a_gateway_and_stops_at_a_corrupted_image() {
     let node = cluster.node(0);
     wait_for(node, "rollouts/good/status", "\"state\":\"done\"");
     wait_for(node, "devices/count?q=firmware:2", "\"count\":2");
-    let refused = outcome(&mut shell(folder, &upload(node, 4)), "");
-    assert!(
-        refused.error.contains("2 of 3 required nodes"),
-        "{}",
-        refused.error
-    );
+    run(folder, &upload(node, 4));
 
     for file in fs::read_dir(cluster.node(1).folder().join("data/artifacts")).unwrap() {
-        fs::write(file.unwrap().path(), vec![0; image.len()]).unwrap();
+        corrupt_undetectably(&file.unwrap().path());
     }
     the_first_failure_stops_the_rollout(node, &devices);
     for device in devices {

@@ -8,14 +8,14 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use clap::Subcommand;
-use serde_json::json;
+use serde_json::{Value, json};
 use umbel_core::{artifacts::BYTES_MAX, catalog::Kind};
 
 use super::{
     CommandOutput, catalog,
     client::{Client, Method},
     failure::CommandError,
-    show::{Style, text},
+    show::{Style, items, text},
     stdout_output,
 };
 
@@ -26,7 +26,7 @@ const SIGNATURE_BYTES_MAX: u64 = 8 << 10;
 pub enum ArtifactCommand {
     #[command(flatten)]
     Resource(catalog::Verb),
-    /// Upload a firmware file. Succeeds once it is on three nodes, or on all nodes of a smaller cluster.
+    /// Upload a firmware file. Succeeds once it is on a majority of the nodes, or on three.
     Upload {
         /// Name of the artifact.
         name: String,
@@ -106,6 +106,21 @@ pub(super) async fn run(
             style.render(&url, |url, _| text(&url["path"]) + "\n")
         },
     }))
+}
+
+/// Adds the field `file` to listed artifacts. It is `unknown` if the request fails, as on release 0.3.
+pub(super) async fn add_file_states(client: &Client, artifacts: &mut [Value]) {
+    let status = client
+        .get(&["api", "v1", "cluster", "artifact-status"], &[])
+        .await
+        .unwrap_or_default();
+    for artifact in artifacts.iter_mut().filter_map(Value::as_object_mut) {
+        let file = items(&status, "files").find(|file| file.get("name") == artifact.get("name"));
+        let state = file
+            .and_then(|file| file.get("state")?.as_str())
+            .unwrap_or("unknown");
+        artifact.insert("file".to_owned(), state.into());
+    }
 }
 
 fn read(path: &Path, bytes_max: u64) -> Result<Vec<u8>, CommandError> {

@@ -93,6 +93,7 @@ impl Sources {
             Condition::Node => {
                 let mut evaluation = self.nodes().await;
                 evaluation.findings.extend(self.backups().await);
+                evaluation.findings.extend(self.firmware().await);
                 Ok(evaluation)
             },
             Condition::Sink(max_lag) => Ok(self.sinks(*max_lag).await),
@@ -275,6 +276,11 @@ impl Sources {
         let status = self.cluster.backup_status().await;
         let finding = Finding::for_backups(status.overdue, &status.summary);
         status.schedule.map(|_| finding)
+    }
+
+    async fn firmware(&self) -> Option<Finding> {
+        let status = self.cluster.artifact_status().await;
+        (!status.files.is_empty()).then(|| Finding::for_firmware(status.healthy, &status.summary))
     }
 
     async fn sinks(&self, max_lag: Duration) -> Evaluation {

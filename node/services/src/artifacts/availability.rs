@@ -54,8 +54,14 @@ pub(crate) async fn refresh(cluster: &ClusterService, rollouts: &Rollouts) -> bo
 }
 
 /// One reachable replica is enough, because every other node fetches the file from it.
-async fn is_available(cluster: &ClusterService, artifact: &Artifact) -> bool {
-    if cluster.0.artifacts.has(artifact).await {
+pub(super) async fn is_available(cluster: &ClusterService, artifact: &Artifact) -> bool {
+    if cluster
+        .0
+        .artifacts
+        .files
+        .is_present(&artifact.sha256, artifact.size)
+        .await
+    {
         return true;
     }
     let last_byte = ReadArtifact {

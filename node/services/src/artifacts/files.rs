@@ -1,11 +1,10 @@
 //! Artifact files on the local disk, named by their SHA-256.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Write as _},
     ops::Range,
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -16,6 +15,8 @@ use futures_util::{TryStreamExt as _, stream::BoxStream};
 use ring::digest::{Context, SHA256};
 use tokio::{sync::Semaphore, task::spawn_blocking};
 use umbel_core::artifacts::BYTES_MAX;
+
+use super::verification::Verification;
 
 pub(crate) type Digest = [u8; 32];
 
@@ -29,6 +30,9 @@ const UNUSED_LIFETIME: Duration = Duration::from_hours(1);
 pub struct Files {
     dir: Arc<Path>,
     reads: Semaphore,
+    verified: Arc<parking_lot::Mutex<BTreeMap<Digest, Arc<Verification>>>>,
+    /// Allows one verification at a time.
+    verifying: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Files {
@@ -36,6 +40,8 @@ impl Files {
         Self {
             dir: data_dir.join("artifacts").into(),
             reads: Semaphore::new(READS_MAX),
+            verified: Arc::default(),
+            verifying: Arc::default(),
         }
     }
 
@@ -43,26 +49,82 @@ impl Files {
         self.dir.join(hex::encode(digest))
     }
 
-    pub(super) async fn size(&self, digest: &Digest) -> Option<u64> {
-        Some(tokio::fs::metadata(self.path(digest)).await.ok()?.len())
+    fn last_verification(&self, digest: &Digest, file: &fs::Metadata) -> Option<Arc<Verification>> {
+        self.verified
+            .lock()
+            .get(digest)
+            .filter(|last| last.applies_to(file))
+            .cloned()
     }
 
-    /// Reads ranges of a file.
+    /// Whether the file exists without known damage. Does not wait for a verification.
+    pub(super) async fn is_present(&self, digest: &Digest, size: u64) -> bool {
+        tokio::fs::metadata(self.path(digest))
+            .await
+            .is_ok_and(|file| {
+                file.len() == size
+                    && self
+                        .last_verification(digest, &file)
+                        .is_none_or(|last| !last.is_damaged())
+            })
+    }
+
+    pub(super) async fn is_intact(&self, digest: &Digest, size: u64) -> bool {
+        self.verify(digest, |_| true)
+            .await
+            .is_ok_and(|verification| verification.size() == size && !verification.is_damaged())
+    }
+
+    /// Repeats a verification that is old. Reads continue meanwhile.
+    pub(super) async fn scrub(&self, digest: &Digest) -> io::Result<()> {
+        self.verify(digest, |last| !last.is_scrub_due())
+            .await
+            .map(drop)
+    }
+
+    /// Verifies the file, unless it is unchanged since a verification that `is_recent`.
+    async fn verify(
+        &self,
+        digest: &Digest,
+        is_recent: fn(&Verification) -> bool,
+    ) -> io::Result<Arc<Verification>> {
+        let path = self.path(digest);
+        let metadata = tokio::fs::metadata(&path).await?;
+        let cached = || {
+            self.last_verification(digest, &metadata)
+                .filter(|last| is_recent(last))
+        };
+        if let Some(last) = cached() {
+            return Ok(last);
+        }
+        let turn = Arc::clone(&self.verifying).lock_owned().await;
+        if let Some(last) = cached() {
+            return Ok(last);
+        }
+
+        // The thread stores the result, because the caller may time out first.
+        let verified = Arc::clone(&self.verified);
+        let digest = *digest;
+        spawn_blocking(move || {
+            let verification = Arc::new(Verification::run(&fs::File::open(path)?, digest)?);
+            verified.lock().insert(digest, Arc::clone(&verification));
+            drop(turn);
+            Ok(verification)
+        })
+        .await?
+    }
+
+    /// Reads ranges of a file. Fails instead of returning damaged bytes.
     pub async fn read(&self, digest: &Digest, ranges: Vec<Range<u64>>) -> io::Result<Vec<Bytes>> {
-        let (_permit, path) = (self.reads.acquire().await, self.path(digest));
+        let verification = self.verify(digest, |_| true).await?;
+        let path = self.path(digest);
+        let _permit = self.reads.acquire().await;
         spawn_blocking(move || {
             let file = fs::File::open(path)?;
-            let read = |range: Range<u64>| {
-                let mut bytes = vec![
-                    0;
-                    (range.end - range.start)
-                        .try_into()
-                        .map_err(io::Error::other)?
-                ];
-                file.read_exact_at(&mut bytes, range.start)
-                    .map(|()| bytes.into())
-            };
-            ranges.into_iter().map(read).collect()
+            ranges
+                .into_iter()
+                .map(|range| verification.read(&file, range))
+                .collect()
         })
         .await?
     }
@@ -76,7 +138,10 @@ impl Files {
         let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
         let dir = Arc::clone(&self.dir);
         let mut file = spawn_blocking(move || {
-            fs::create_dir_all(&dir).and_then(|()| tempfile::NamedTempFile::new_in(dir))
+            fs::create_dir_all(&dir)?;
+            let file = tempfile::NamedTempFile::new_in(dir)?;
+            // A site's download can pause for longer than an unused file is kept.
+            file.as_file().lock().map(|()| file)
         })
         .await??;
         let (mut hash, mut size) = (Context::new(&SHA256), 0);
@@ -117,7 +182,7 @@ impl Files {
         .await?
     }
 
-    /// Keeps an unused file for another hour, because an artifact is about to use it.
+    /// Keeps an unused file for another hour, because an artifact is about to use it. The next read verifies it again.
     pub(super) async fn touch(&self, digest: &Digest) -> io::Result<()> {
         let path = self.path(digest);
         let now = rustix::fs::Timespec {
@@ -132,6 +197,9 @@ impl Files {
     }
 
     pub(super) async fn delete_unused(&self, used: Vec<Digest>) -> io::Result<()> {
+        self.verified
+            .lock()
+            .retain(|digest, _| used.contains(digest));
         let (dir, used): (_, BTreeSet<_>) = (
             Arc::clone(&self.dir),
             used.iter().map(|digest| self.path(digest)).collect(),
@@ -144,7 +212,12 @@ impl Files {
                         .and_then(|file| file.modified())
                         .is_ok_and(|at| at.elapsed().is_ok_and(|age| age > UNUSED_LIFETIME))
                 };
-                if !used.contains(&entry.path()) && is_old() {
+                let is_being_written = || {
+                    fs::File::open(entry.path()).is_ok_and(|file| {
+                        matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock))
+                    })
+                };
+                if !used.contains(&entry.path()) && is_old() && !is_being_written() {
                     fs::remove_file(entry.path())?;
                 }
             }

@@ -12,6 +12,7 @@ use umbel_core::{
     ids::NodeId,
     time::Timestamp,
 };
+use umbel_storage::nodes::Reachability;
 
 use super::files::Digest;
 use crate::{
@@ -24,9 +25,11 @@ const COPIES: usize = 3;
 const CHUNK_BYTES: u64 = 256 << 10;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_mins(5);
+/// Time that an upload waits for a replica beyond the quorum.
+const EXTRA_COPY_TIMEOUT: Duration = Duration::from_secs(3);
 const SYNC_PERIOD: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReadArtifact {
     pub(crate) digest: Digest,
     pub(crate) offset: u64,
@@ -51,7 +54,36 @@ impl NodeRpc for ReadArtifact {
     }
 }
 
-/// Succeeds once the node has the file on its disk.
+impl ReadArtifact {
+    pub(crate) async fn read_from_any_node(
+        self,
+        cluster: &ClusterService,
+    ) -> Result<Bytes, String> {
+        for node in all_nodes(cluster) {
+            if let Ok(bytes) = cluster.call(node, self.clone(), CHUNK_TIMEOUT).await {
+                return Ok(bytes);
+            }
+        }
+        Err("no reachable node has the file".to_owned())
+    }
+}
+
+/// This node comes first, and disconnected nodes last.
+fn all_nodes(cluster: &ClusterService) -> Vec<NodeId> {
+    let mut peers: Vec<_> = cluster
+        .0
+        .nodes
+        .peers()
+        .iter()
+        .map(|peer| (peer.reach != Reachability::Connected, peer.node))
+        .collect();
+    peers.sort_unstable();
+    std::iter::once(cluster.0.nodes.me())
+        .chain(peers.into_iter().map(|(_, node)| node))
+        .collect()
+}
+
+/// Succeeds once the node has an intact replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct FetchArtifact {
     pub(crate) digest: Digest,
@@ -71,15 +103,10 @@ impl NodeRpc for FetchArtifact {
     type Reply = bool;
 
     async fn handle(self, cluster: &ClusterService) -> Result<bool, String> {
-        self.fetch(cluster).await?;
-        cluster
-            .0
-            .artifacts
-            .files
-            .touch(&self.digest)
-            .await
-            .map(|()| true)
-            .map_err(|error| error.to_string())
+        match cluster.0.artifacts.files.touch(&self.digest).await {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
+            _ => self.fetch(cluster).await.map(|()| true),
+        }
     }
 }
 
@@ -87,11 +114,11 @@ impl FetchArtifact {
     pub(crate) async fn fetch(self, cluster: &ClusterService) -> Result<(), String> {
         let (Self { digest, size }, store) = (self, &cluster.0.artifacts);
         let _turn = store.fetching.lock().await;
-        if store.files.size(&digest).await == Some(size) {
+        if store.files.is_intact(&digest, size).await {
             return Ok(());
         }
         let mut errors = String::new();
-        for peer in cluster.peer_ids() {
+        for peer in all_nodes(cluster).into_iter().skip(1) {
             let chunks = stream::iter(0..size.div_ceil(CHUNK_BYTES)).then(|index| async move {
                 let offset = index * CHUNK_BYTES;
                 cluster
@@ -118,14 +145,10 @@ impl FetchArtifact {
         ))
     }
 
-    /// Succeeds once `count` of these nodes have the file.
-    async fn copy_to(
-        self,
-        cluster: &ClusterService,
-        nodes: Vec<NodeId>,
-        count: usize,
-    ) -> Result<(), String> {
-        let mut results = stream::iter(nodes)
+    /// Succeeds once a majority of the nodes has the file. Three are enough in any cluster.
+    pub(crate) async fn copy_to_quorum(self, cluster: &ClusterService) -> Result<(), String> {
+        let count = (cluster.0.control_plane.map().members().count() / 2 + 1).min(COPIES);
+        let mut results = stream::iter(all_nodes(cluster))
             .map(|node| async move { (node, cluster.call(node, self, FETCH_TIMEOUT).await) })
             .buffer_unordered(COPIES);
         let (mut copies, mut cause) = (0, "too few nodes are running".to_owned());
@@ -140,11 +163,22 @@ impl FetchArtifact {
                 },
             }
         }
+
+        // Any node that misses this fetches the file later.
+        let remaining = results.take(COPIES - copies).count();
+        if tokio::time::timeout(EXTRA_COPY_TIMEOUT, remaining)
+            .await
+            .is_err()
+        {
+            tracing::debug!(
+                "a firmware file is on a quorum, and another node is still fetching it"
+            );
+        }
         Ok(())
     }
 }
 
-/// Puts the file of a changed artifact on three nodes, or on all nodes of a smaller cluster.
+/// Puts the file of a changed artifact on a quorum.
 pub(crate) async fn replicate(
     cluster: &ClusterService,
     catalog: &Catalog,
@@ -159,16 +193,8 @@ pub(crate) async fn replicate(
     let Some(artifact) = artifact else {
         return Ok(());
     };
-    let nodes = [vec![cluster.0.nodes.me()], cluster.peer_ids()].concat();
-    let count = cluster
-        .0
-        .control_plane
-        .map()
-        .members()
-        .count()
-        .clamp(1, COPIES);
     FetchArtifact::from(&artifact)
-        .copy_to(cluster, nodes, count)
+        .copy_to_quorum(cluster)
         .await
         .map_err(|why| ChangeError::State(why).into())
 }
@@ -185,7 +211,7 @@ pub(crate) async fn hand_over(cluster: &ClusterService, heir: NodeId) -> Result<
     Ok(())
 }
 
-/// Starts the task that fetches missing files and deletes unused ones.
+/// Starts the task that replaces missing and damaged files, and deletes unused ones.
 pub fn start(cluster: &ClusterService) -> TaskHandle {
     Task::new("artifact_sync")
         .every(SYNC_PERIOD)
@@ -193,6 +219,8 @@ pub fn start(cluster: &ClusterService) -> TaskHandle {
             Box::pin(async move {
                 let (store, mut result) = (&cluster.0.artifacts, Ok(Next::Scheduled));
                 for artifact in store.all() {
+                    // The fetch handles a file that cannot be opened.
+                    drop(store.files.scrub(&artifact.sha256).await);
                     if let Err(error) = FetchArtifact::from(&artifact).fetch(cluster).await {
                         result = Err(TaskError::Failed(error));
                     }

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { KINDS } from '$lib/kinds';
   import FirmwareVersions from '$lib/parts/FirmwareVersions.svelte';
+  import MissingFirmware from '$lib/parts/MissingFirmware.svelte';
   import RuleCounters from '$lib/parts/RuleCounters.svelte';
   import ResourceTable from '$lib/parts/ResourceTable.svelte';
   import Sinks from '$lib/parts/Sinks.svelte';
@@ -21,6 +22,7 @@
 
 <TabbedPage title="Catalog" base="/catalog" {parts} asked={kinds}>
   {#snippet children(part)}
+    {#if part === 'artifacts'}<MissingFirmware />{/if}
     <!-- Stream counters cover all devices, so a role with a device scope cannot read them. -->
     {#if part === 'streams' && session.scope('streams') === '*'}<Streams />{:else if part === 'sinks'}<Sinks
       />{:else}<ResourceTable kinds={part} />{/if}

@@ -10,6 +10,7 @@
   import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
   import { router } from '$lib/router.svelte';
   import FirmwareVersions from '$lib/parts/FirmwareVersions.svelte';
+  import MissingFirmware from '$lib/parts/MissingFirmware.svelte';
   import RuleCounters from '$lib/parts/RuleCounters.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Time } from '$lib/ui';
@@ -81,6 +82,7 @@
             {#if session.scope('rules') === '*'}<RuleCounters {name} />{/if}
             <RuleTest spec={resource.spec} />
           {/if}
+          {#if kinds === 'artifacts'}<MissingFirmware artifact={name} />{/if}
           {#if kinds === 'artifacts' && session.may('devices')}<FirmwareVersions
               artifact={name}
               spec={resource.spec}

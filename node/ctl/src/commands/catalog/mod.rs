@@ -85,7 +85,10 @@ pub(super) async fn get(
         });
     }
     let path = ["api", "v1", kind.plural()];
-    let page = page.list(client, &path, Vec::new()).await?;
+    let mut page = page.list(client, &path, Vec::new()).await?;
+    if kind == Kind::Artifact {
+        Box::pin(super::artifacts::add_file_states(client, &mut page.items)).await;
+    }
     if kind == Kind::Sink {
         return Ok(page.print(style, super::sinks::table));
     }

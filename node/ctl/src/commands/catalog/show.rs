@@ -40,7 +40,7 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
         cells.extend(is_mixed.then(|| Cell::new(&from)));
         cells.extend(is_versioned.then(|| Cell::new(&active(one).unwrap_or_default())));
         if has_files {
-            cells.extend(artifact_cells(&one["spec"]));
+            cells.extend(artifact_cells(one));
         }
         cells.push(cell(&one["spec"], "description"));
         cells
@@ -56,7 +56,7 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
         .chain(is_mixed.then_some("FROM"))
         .chain(is_versioned.then_some("ACTIVE"))
         .chain(
-            ["VERSION", "BYTES", "DEVICE TYPES"]
+            ["VERSION", "BYTES", "DEVICE TYPES", "FILE"]
                 .into_iter()
                 .filter(|_| has_files),
         )
@@ -65,14 +65,20 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
     columns(&head, defined.chain(configured).collect(), style.is_colored)
 }
 
-fn artifact_cells(spec: &Value) -> [Cell; 3] {
+fn artifact_cells(artifact: &Value) -> [Cell; 4] {
+    let spec = &artifact["spec"];
     let types: Vec<_> = items(spec, "device_types").map(text).collect();
     let types = if types.is_empty() {
         "all".to_owned()
     } else {
         types.join(", ")
     };
-    [cell(spec, "version"), cell(spec, "size"), Cell::new(&types)]
+    [
+        cell(spec, "version"),
+        cell(spec, "size"),
+        Cell::new(&types),
+        cell(artifact, "file"),
+    ]
 }
 
 /// Returns the active version of a configuration.

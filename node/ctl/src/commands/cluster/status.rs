@@ -36,7 +36,8 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
         Box::pin(check(client, "shards", "shards", shards)),
         Box::pin(check(client, "load", "overload", overload)),
         Box::pin(check(client, "backups", "backup-status", backups)),
-        Box::pin(check(client, "quorum", "", quorum))
+        Box::pin(check(client, "quorum", "", quorum)),
+        Box::pin(check(client, "firmware", "artifact-status", firmware))
     );
     report.insert("cluster_checks".to_owned(), json!(cluster));
     let shown = style.render(&body, table);
@@ -109,6 +110,15 @@ fn shards(body: &Value) -> (&'static str, String) {
         state,
         format!("{detail}; see `umbel ctl shard list --trouble`"),
     )
+}
+
+fn firmware(body: &Value) -> (&'static str, String) {
+    let state = if body["healthy"] == true {
+        "ok"
+    } else {
+        "degraded"
+    };
+    (state, text(&body["summary"]))
 }
 
 fn quorum(cluster: &Value) -> (&'static str, String) {

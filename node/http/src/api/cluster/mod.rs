@@ -3,6 +3,7 @@
 //! Every change is a POST with a JSON body. This prevents CSRF: a cross-origin request needs a CORS
 //! preflight, which the API never approves.
 
+mod artifacts;
 mod backup;
 mod connections;
 mod overload;
@@ -58,6 +59,7 @@ pub(super) fn routes() -> Vec<Route> {
         set_replace_after,
         repair::repair,
         repair::set_replicas,
+        artifacts::status,
         backup::status,
         backup::backup,
         backup::backup_with_keys

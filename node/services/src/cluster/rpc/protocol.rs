@@ -12,7 +12,10 @@ use umbel_mqtt::broker::{ClientView, SubscriptionView, diagnostics};
 
 use super::requests;
 use crate::{
-    artifacts::replication::{FetchArtifact, ReadArtifact},
+    artifacts::{
+        replication::{FetchArtifact, ReadArtifact},
+        status::ListArtifactFiles,
+    },
     backup::rpc::{BackupRequest, BackupResponse},
     certificates::policy_updates::ApplyPolicies,
     clients::rpc::{
@@ -70,6 +73,7 @@ requests! {
         FetchArtifact(FetchArtifact) since V0_3,
         Overload(GetOverload) since V0_4,
         Recheck(Recheck) since V0_4,
+        ArtifactFiles(ListArtifactFiles) since V0_4,
     }
 }
 
@@ -98,5 +102,6 @@ responses! {
         RuleStatuses(Vec<(Name, RuleStatus)>),
         Bytes(bytes::Bytes),
         Overload(Vec<NodeOverload>),
+        Digests(std::collections::BTreeSet<[u8; 32]>),
     }
 }

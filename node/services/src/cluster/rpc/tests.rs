@@ -624,3 +624,11 @@ fn recheck_encoding_is_stable() {
         crate::identity::recheck::Recheck(vec![DeviceDeleted(device()), Device(device()), All]);
     assert_encoding(&NodeRequest::Recheck(request), "1a0301016402016403");
 }
+
+#[test]
+fn the_request_for_artifact_files_keeps_its_encoding() {
+    assert_encoding(
+        &NodeRequest::ArtifactFiles(crate::artifacts::status::ListArtifactFiles),
+        "1b",
+    );
+}
