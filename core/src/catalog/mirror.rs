@@ -10,8 +10,7 @@ use crate::{
     resource::{Catalog, Kind, Resource, STATUS_FIELD},
 };
 
-/// The `changed_by` of a mirrored resource. It is not a valid user name.
-pub const CLOUD_AUTHOR: &str = "$cloud";
+pub use crate::resource::CLOUD_AUTHOR;
 
 /// The kinds that are mirrored to sites. None has a secret.
 const KINDS: [&str; 8] = [

@@ -17,7 +17,9 @@ pub use rejected::ChangeError;
 pub use secret::{REDACTED_SECRET, is_plaintext};
 pub use setting::{EVENTS_SETTING, EventType, HOLD_SETTING};
 pub use spec::InvalidField;
-pub use store::{BYTES_MAX, Catalog, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX};
+pub use store::{
+    BYTES_MAX, CLOUD_AUTHOR, Catalog, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX,
+};
 
 pub(crate) use secret::{ENCRYPTED_PREFIX, check_hash};
 pub(crate) use spec::{ResourceRef, Spec};

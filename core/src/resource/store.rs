@@ -142,6 +142,8 @@ pub(crate) type ConfigurationScope = [Option<Arc<str>>; 2];
 
 /// The field that holds the status. Users cannot set it.
 pub(crate) const STATUS_FIELD: &str = "$status";
+/// The `changed_by` of a mirrored resource. It is not a valid user name.
+pub const CLOUD_AUTHOR: &str = "$cloud";
 
 impl Resource {
     /// The spec without the status.

@@ -130,10 +130,7 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn document(&self, key: &Key) -> Option<&'a str> {
-        let rollout = self
-            .rollout(key)
-            .filter(|rollout| rollout.blocker.is_none())?;
-        rollout.definition.action.document()
+        self.rollout(key)?.deliverable_document()
     }
 
     pub(super) fn firmware(&self, key: &Key) -> Option<&'a Firmware> {
@@ -186,7 +183,12 @@ impl<'a> Batch<'a> {
     /// Sets the status and version, and emits events. Returns the previous status.
     fn transition(&mut self, execution: &mut Execution, status: Status) -> Status {
         let before = std::mem::replace(&mut execution.status, status);
-        execution.version += 1;
+        // FreeRTOS agents hard-code `expectedVersion`, and assume that a queued job has version 1.
+        if status == Status::Queued && before == status && matches!(execution.task, Task::Job(_)) {
+            execution.version = execution.version.max(1);
+        } else {
+            execution.version += 1;
+        }
         execution.updated_at = self.context.now;
         execution.deadline = execution.deadline.filter(|_| status.is_open());
         if execution
@@ -280,16 +282,21 @@ impl<'a> Batch<'a> {
 
     /// Queues the next attempt of an execution.
     pub(super) fn queue(&mut self, execution: &mut Execution) {
+        let expires = match self.rollout(&execution.key) {
+            Some(rollout) => rollout.definition.expires,
+            None => execution.invocation().map(|one| one.expires),
+        };
+        self.queue_for(execution, expires);
+    }
+
+    pub(super) fn queue_for(&mut self, execution: &mut Execution, expires: Option<Duration>) {
         let now = self.context.now;
         let last = self
             .tracker
             .open_of(&execution.key.device)
             .map(|one| one.queued_at)
             .max();
-        let expires = match self.rollout(&execution.key) {
-            Some(rollout) => rollout.definition.expires,
-            None => execution.invocation().map(|one| one.expires),
-        };
+        execution.end_forwarding();
         execution.queued_at = last.map_or(now, |last| now.max(last + Duration::from_millis(1)));
         execution.deadline = expires.map(|expires| now + expires);
         execution.number += 1;

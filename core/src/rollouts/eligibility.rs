@@ -46,6 +46,14 @@ pub(super) fn running_version(record: &DeviceRecord) -> Option<&str> {
     record.attributes.derived.first("firmware")
 }
 
+/// Whether a newer rollout skipped the device because the user wants it to keep its version.
+fn is_rollback(execution: &Execution, newer: &Rollout, older: &Firmware) -> bool {
+    let firmware = newer.definition.action.firmware();
+    execution.code.as_deref() == Some(ALREADY_INSTALLED)
+        && newer.status.cancel.is_none()
+        && firmware.is_some_and(|firmware| firmware.reverts(older))
+}
+
 impl<'a> Batch<'a> {
     /// Returns the firmware of an execution, unless its rollout ignores versions.
     pub(super) fn checked_firmware(&self, key: &Key) -> Option<&'a Firmware> {
@@ -66,7 +74,11 @@ impl<'a> Batch<'a> {
     pub(super) fn is_behind_other_update(&self, key: &Key) -> bool {
         self.other_updates(key)
             .iter()
-            .any(|other| other.status == Status::InProgress)
+            // A device cannot end a job that it cannot see.
+            .any(|other| {
+                other.status == Status::InProgress
+                    && (other.is_confirming() || !self.tracker.is_blocked(other))
+            })
     }
 
     /// Hides a job that is being queued, until the result of the running update decides whether the device needs it.
@@ -89,7 +101,7 @@ impl<'a> Batch<'a> {
         self.context.store.record(&key.device)
     }
 
-    fn expect_version(&self, execution: &mut Execution, version: Option<&str>) {
+    pub(super) fn expect_version(&self, execution: &mut Execution, version: Option<&str>) {
         if self.firmware(&execution.key).is_some() {
             execution.before = Some(version.unwrap_or_default().to_owned());
         }
@@ -158,12 +170,19 @@ impl<'a> Batch<'a> {
         let skip = self.find_skip(execution, &record)?;
 
         // A rollout back to the running version must also stop the update away from it.
-        if skip
-            .as_ref()
-            .is_none_or(|skip| skip.code == ALREADY_INSTALLED)
+        if let Some(firmware) = self.firmware(&execution.key)
+            && skip
+                .as_ref()
+                .is_none_or(|skip| skip.code == ALREADY_INSTALLED)
         {
             let others = self.other_updates(&execution.key).into_iter();
-            let queued = others.filter(|other| other.status == Status::Queued);
+            let queued = others.filter(|other| {
+                let is_reverted = skip.is_some()
+                    && self
+                        .firmware(&other.key)
+                        .is_some_and(|older| firmware.reverts(older));
+                other.status == Status::Queued && (firmware.supersedes || is_reverted)
+            });
             for mut older in queued.cloned().collect::<Vec<_>>() {
                 self.skip_job(&mut older, Skip::superseded(execution))?;
             }
@@ -185,12 +204,7 @@ impl<'a> Batch<'a> {
             // Some agents install without `IN_PROGRESS`, and report the version before the result.
             // A skip would give their place in the stage to another device.
             Some(skip) if skip.code == ALREADY_INSTALLED && !is_deferred && !was_absent => {
-                let is_expired = execution
-                    .deadline
-                    .is_some_and(|deadline| deadline <= self.context.now);
-                if is_expired {
-                    self.succeed_unreported(execution)?;
-                }
+                self.await_result(execution)?;
             },
             Some(skip) => self.skip_job(execution, skip)?,
             None if is_deferred && !self.is_behind_other_update(&execution.key) => {
@@ -203,13 +217,48 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
+    /// Bounds the wait for the result of a queued job whose version the device already reports.
+    fn await_result(&mut self, execution: &mut Execution) -> ReadResult {
+        let now = self.context.now;
+        if execution.deadline.is_some_and(|deadline| deadline <= now) {
+            return self.succeed_unreported(execution);
+        }
+
+        // A site applies this limit to its own copy.
+        if let Some(firmware) = self.firmware(&execution.key)
+            && !execution.is_fetched()
+        {
+            let limit = now + firmware.confirm_within;
+            if execution.deadline.is_none_or(|deadline| deadline > limit) {
+                execution.deadline = Some(limit);
+                self.set_status(execution, Status::Queued);
+            }
+        }
+        Ok(())
+    }
+
     fn skip_job(&mut self, execution: &mut Execution, skip: Skip) -> ReadResult {
+        if execution.is_recalled() {
+            return Ok(());
+        }
         if execution.status.is_open() {
             self.mark_obsolete(execution)?;
         }
         skip.explain(execution);
-        self.finish(execution, Status::Skipped);
+        if execution.is_fetched() {
+            // Only the site knows whether the device has started.
+            self.cancel_at_site(execution);
+        } else {
+            self.finish(execution, Status::Skipped);
+        }
         Ok(())
+    }
+
+    /// Whether `other` is the user's later decision. Mirrors arrive in any order, so only the cloud compares them.
+    fn is_newer(&self, other: Option<&Rollout>, key: &Key) -> bool {
+        other.zip(self.rollout(key)).is_some_and(|(other, own)| {
+            other.id() > own.id() && !(other.status.is_mirror && own.status.is_mirror)
+        })
     }
 
     fn find_skip(&self, execution: &Execution, record: &DeviceRecord) -> ReadResult<Option<Skip>> {
@@ -226,8 +275,11 @@ impl<'a> Batch<'a> {
                 reason,
             }));
         }
-        let mut others = self.other_updates(key).into_iter();
-        if let Some(newer) = others.find(|other| other.key.rollout() > key.rollout()) {
+        // A job that was queued first runs first, so it cannot undo the newer one.
+        let mut others = self.other_updates(key).into_iter().filter(|other| {
+            execution.status != Status::Queued || other.queued_at < execution.queued_at
+        });
+        if let Some(newer) = others.find(|other| self.is_newer(self.rollout(&other.key), key)) {
             return Ok(Some(Skip::superseded(newer)));
         }
 
@@ -240,13 +292,17 @@ impl<'a> Batch<'a> {
         }
         if !firmware.has_version(Some(running)) {
             for (_, newer) in self.context.rollouts.by_id.after(Some(&rollout.id())) {
-                if let Some(update) = self.update_to(running, newer, key)? {
+                if self.is_newer(Some(newer), key)
+                    && let Some(update) = self.update_to(running, newer, key)?
+                    && (update.number > 0 || is_rollback(&update, newer, firmware))
+                {
                     return Ok(Some(Skip::superseded(&update)));
                 }
             }
         }
         // A failed attempt may have changed the version, and a skip would hide that failure.
-        if execution.retries != (0, 0) {
+        // A higher version cannot come from that attempt.
+        if execution.retries != (0, 0) && !firmware.is_below(Some(running)) {
             return Ok(None);
         }
         self.compare_versions(execution, firmware, running)
@@ -259,6 +315,9 @@ impl<'a> Batch<'a> {
         running: &str,
     ) -> ReadResult<Option<Skip>> {
         if firmware.has_version(Some(running)) {
+            if self.is_registry_stale(execution)? {
+                return Ok(None);
+            }
             let reason = format!("the device already runs version {running}");
             return Ok(Some(Skip {
                 code: ALREADY_INSTALLED,
@@ -266,11 +325,12 @@ impl<'a> Batch<'a> {
             }));
         }
 
-        let reason = match (execution.before.as_deref(), &firmware.version) {
-            (Some(""), Some(offered)) if version_order::compare(running, offered).is_gt() => {
+        let reason = match execution.before.as_deref() {
+            // Release 0.3 stored no baseline.
+            None | Some("") if firmware.is_below(Some(running)) => {
                 format!("the device reported the newer version {running} after the rollout began")
             },
-            (Some(before), _) if !before.is_empty() && !version_order::is_same(before, running) => {
+            Some(before) if !before.is_empty() && !version_order::is_same(before, running) => {
                 format!(
                     "the device changed from version {before} to {running} after the rollout began"
                 )
@@ -280,15 +340,30 @@ impl<'a> Batch<'a> {
 
         // The newer rollout is the user's later decision, so it continues after an older one.
         let key = &execution.key;
+        let began_at = self.rollout(key).map(|own| own.status.created_at);
         for older in self
             .context
             .rollouts
             .iter()
-            .take_while(|other| Some(other.id()) < key.rollout())
+            .filter(|other| !self.is_newer(Some(other), key))
         {
-            if self.update_to(running, older, key)?.is_some() {
+            if let Some(update) = self.update_to(running, older, key)?
+                && update.number > 0
+                && !matches!(update.status, Status::Skipped | Status::Canceled)
+                && (update.status.is_open() || Some(update.updated_at) >= began_at)
+            {
                 return Ok(None);
             }
+        }
+
+        // The baseline was missing or stale, and the device still runs its previous update.
+        if execution.before.as_deref() != Some("")
+            && self
+                .previous_update(key)?
+                .and_then(|update| self.firmware(&update.key))
+                .is_some_and(|previous| previous.has_version(Some(running)))
+        {
+            return Ok(None);
         }
         Ok(Some(Skip {
             code: VERSION_CHANGED,
@@ -296,7 +371,48 @@ impl<'a> Batch<'a> {
         }))
     }
 
-    /// Returns the execution with which another rollout gave this version to the device.
+    /// Whether the registry may show this job's version only because it missed a later update.
+    pub(super) fn is_registry_stale(&self, execution: &Execution) -> ReadResult<bool> {
+        let Some(firmware) = self.firmware(&execution.key) else {
+            return Ok(false);
+        };
+        let baseline = execution
+            .before
+            .as_deref()
+            .filter(|before| !before.is_empty());
+        if baseline.is_some() && !firmware.has_version(baseline) {
+            return Ok(false);
+        }
+
+        let Some(previous) = self.previous_update(&execution.key)? else {
+            return Ok(false);
+        };
+        let version = self
+            .firmware(&previous.key)
+            .and_then(|other| other.version.as_deref());
+        let is_unrecorded = previous.before.is_none() || previous.status != Status::Succeeded;
+        // An owner on release 0.3 may have ended any job, so a rollback is always sent.
+        Ok(firmware.is_below(version) || (is_unrecorded && !firmware.has_version(version)))
+    }
+
+    /// Returns the device's last reported firmware success, unless it belongs to a newer rollout.
+    fn previous_update(&self, key: &Key) -> ReadResult<Option<Execution>> {
+        let mut updates = Vec::new();
+        for other in self
+            .context
+            .rollouts
+            .iter()
+            .filter(|other| other.definition.action.firmware().is_some())
+        {
+            let update = self.get(&Key::for_rollout(other.id(), key.device.clone()))?;
+            updates.extend(update.filter(Execution::has_reported_success));
+        }
+
+        let last = updates.into_iter().max_by_key(|update| update.updated_at);
+        Ok(last.filter(|update| !self.is_newer(self.rollout(&update.key), key)))
+    }
+
+    /// Returns the device's execution in another rollout, if that rollout installs this version.
     fn update_to(
         &self,
         version: &str,
@@ -307,7 +423,6 @@ impl<'a> Batch<'a> {
         if !firmware.is_some_and(|firmware| firmware.has_version(Some(version))) {
             return Ok(None);
         }
-        let execution = self.get(&Key::for_rollout(other.id(), key.device.clone()))?;
-        Ok(execution.filter(|execution| execution.number > 0))
+        self.get(&Key::for_rollout(other.id(), key.device.clone()))
     }
 }

@@ -15,6 +15,7 @@ pub use super::{
     obsolete::{Obsolete, ObsoleteKind},
     request::{Code, Rejection, Reply, Request, RequestId, Response, StepTimer, Update},
     site::{SiteCommand, SiteReport},
+    site_jobs::SiteJob,
     tracker::{Activity, Progress, Tracker},
 };
 pub use crate::message::{COMMAND_RETENTION, Command};

@@ -169,6 +169,7 @@ pub struct Execution {
     /// empty text if that is unknown.
     pub before: Option<String>,
     /// A rollback has written `before` back, or a profile command has written its desired state.
+    /// For a job: the cloud has addressed it to a site. A device cannot forge this, unlike `details`.
     pub is_restored: bool,
     /// The last request that changed the execution. Deduplicates a gateway's retries.
     pub request: Option<RequestId>,
@@ -245,6 +246,12 @@ impl Execution {
         } else if let Some(site) = self.site().filter(|_| self.awaits_site()) {
             self.reason = Some(format!(
                 "waiting for the next exchange with the site `{site}`"
+            ));
+        } else if let (Task::Job(_), None, Some(site)) =
+            (&self.task, self.site(), record.remote_site())
+        {
+            self.reason = Some(format!(
+                "the device connects to the site `{site}`, which gets only jobs with an artifact, from a cloud on release 0.4: start the job at the site"
             ));
         }
     }

@@ -14,7 +14,7 @@ use super::{
 use crate::{device::DeviceRecord, ids::ClientId};
 
 /// Keys in [`Execution::details`]: the site's name, the forwarding state, and two flags.
-const SITE: &str = "site";
+pub(super) const SITE: &str = "site";
 const FORWARDING: &str = "forwarding";
 pub(super) const CANCEL: &str = "cancel_requested";
 pub(super) const DESIRED_STATE: &str = "desired_state";
@@ -23,15 +23,33 @@ const FETCHED: &str = "fetched";
 const CONFIRMED: &str = "confirmed";
 
 /// Time that the cloud waits for the site's report after the command's own deadlines.
-const REPORT_GRACE: Duration = Duration::from_hours(24);
+pub(super) const REPORT_GRACE: Duration = Duration::from_hours(24);
 /// Substitute for a rollout without `expires`, because an invocation requires a value.
 const UNLIMITED: Duration = Duration::from_hours(10 * 365 * 24);
 
 impl Execution {
-    /// The site that has to send this command to the device, while the command is open.
+    /// The site that has to send this command or job to the device, while it is open.
     pub fn site(&self) -> Option<&str> {
         let site = self.details.get(SITE).map(String::as_str);
-        site.filter(|_| self.is_command() && self.status.is_open())
+        site.filter(|_| (self.is_command() || self.is_forwarded_job()) && self.status.is_open())
+    }
+
+    const fn is_forwarded_job(&self) -> bool {
+        matches!(self.task, Task::Job(_)) && self.is_restored
+    }
+
+    /// Whether this is a job whose site has yet to confirm its cancellation.
+    pub(super) fn is_recalled(&self) -> bool {
+        self.is_forwarded_job() && self.details.contains_key(CANCEL)
+    }
+
+    pub(super) fn end_forwarding(&mut self) {
+        if self.is_forwarded_job() {
+            self.is_restored = false;
+            self.reason = None;
+            self.code = None;
+            self.details.clear();
+        }
     }
 
     /// Whether its site has yet to confirm the command or its cancellation.
@@ -61,6 +79,10 @@ impl Batch<'_> {
         if execution.is_fetched() {
             return Ok(true);
         }
+        if matches!(execution.task, Task::Job(_)) {
+            self.forward_job(execution, record);
+            return Ok(execution.site().is_some());
+        }
         let site = record.and_then(DeviceRecord::remote_site);
         let is_due = execution.is_command()
             && execution.status == Status::Queued
@@ -85,19 +107,16 @@ impl Batch<'_> {
     pub(super) fn fetch_for_site(&mut self, device: &ClientId, site: &str) -> Vec<Execution> {
         let open = self.tracker.open_of(device);
         let mut open: Vec<_> = open
-            .filter(|one| one.site() == Some(site) && !self.tracker.is_held(one))
+            .filter(|one| {
+                one.is_command() && one.site() == Some(site) && !self.tracker.is_held(one)
+            })
             .cloned()
             .collect();
         open.sort_by_key(|one| one.queued_at);
         for execution in &mut open {
             let timeout = self.timeout(execution);
             let extension = timeout.unwrap_or_default() + REPORT_GRACE;
-            if !execution.is_fetched() {
-                let fetched = FETCHED.to_owned();
-                execution.details.insert(FORWARDING.to_owned(), fetched);
-                execution.deadline = execution.deadline.map(|at| at + extension);
-                self.set_status(execution, Status::Queued);
-            }
+            self.mark_fetched(execution);
             let left = execution.deadline.map(|at| at.since(self.context.now));
             let expires = left.map_or(UNLIMITED, |left| left.saturating_sub(extension));
             let direct = execution.invocation().cloned().or_else(|| {
@@ -117,6 +136,18 @@ impl Batch<'_> {
         open
     }
 
+    /// Records that the site may have the execution, and allows time for its report.
+    pub(super) fn mark_fetched(&mut self, execution: &mut Execution) {
+        if !execution.is_fetched() {
+            let extension = self.timeout(execution).unwrap_or_default() + REPORT_GRACE;
+            execution
+                .details
+                .insert(FORWARDING.to_owned(), FETCHED.to_owned());
+            execution.deadline = execution.deadline.map(|at| at + extension);
+            self.set_status(execution, Status::Queued);
+        }
+    }
+
     /// Adopts the status that a site reports. Ignores a report about another attempt or another site's command.
     pub(super) fn adopt_report(&mut self, site: &str, report: SiteReport) {
         let open = self.tracker.open.get(&report.key).filter(|one| {
@@ -125,6 +156,17 @@ impl Batch<'_> {
         let Some(mut execution) = open.filter(|_| report.is_valid()).cloned() else {
             return;
         };
+        if execution.is_recalled() {
+            if report.status == execution.status {
+                return;
+            }
+            // The code is that of a skip, which waited for the site.
+            if report.status == Status::Canceled && execution.code.is_some() {
+                execution.details.remove(CANCEL);
+                return self.finish(&mut execution, Status::Skipped);
+            }
+        }
+
         let confirmed = CONFIRMED.to_owned();
         execution.details.insert(FORWARDING.to_owned(), confirmed);
         let reason = execution.reason.take();
@@ -133,6 +175,10 @@ impl Batch<'_> {
             .reason
             .or_else(|| reason.filter(|_| report.status == Status::Canceled));
         (execution.code, execution.result) = (report.code, report.result);
+        // The site does the waiting.
+        if execution.job_wait().is_some() {
+            execution.code = None;
+        }
         if report.status == Status::InProgress {
             let limit = self
                 .start(&mut execution)
@@ -148,6 +194,12 @@ impl Batch<'_> {
             execution
                 .details
                 .insert(CANCEL.to_owned(), "true".to_owned());
+            // A job can be without a deadline, and its site may never return.
+            if execution.is_forwarded_job() {
+                execution
+                    .deadline
+                    .get_or_insert(self.context.now + REPORT_GRACE);
+            }
             self.set_status(execution, execution.status);
         }
     }

@@ -36,6 +36,7 @@ mod request;
 mod schedule;
 mod serve;
 mod site;
+mod site_jobs;
 pub(crate) mod spec;
 mod status;
 #[cfg(test)]
@@ -64,6 +65,7 @@ pub use outcome::Outcome;
 pub use plan::{Observed, Step, distribute_releases, next_step};
 pub use rate::{Growth, Rate, ReleaseLimiter};
 pub use schedule::{DAYS, Schedule, Window};
+pub use site_jobs::localize_mirror;
 pub use status::{Cancel, RolloutControl, RolloutOperation, State, Status, Transition};
 
 /// Time for which executions are kept after their rollout ends, as in AWS. The counts are kept as
@@ -183,11 +185,11 @@ impl Rollouts {
         let mut next = self.clone();
         for known in self.iter() {
             let blocker = known.files.blocker(availability);
-            if blocker != known.blocker {
-                let rollout = Rollout {
-                    blocker,
-                    ..Rollout::clone(known)
-                };
+            let lacks_url_key = known.files.has_urls && availability.lacks_url_key;
+            if blocker != known.blocker || lacks_url_key != known.files.lacks_url_key {
+                let mut rollout = Rollout::clone(known);
+                rollout.blocker = blocker;
+                rollout.files.lacks_url_key = lacks_url_key;
                 next.by_id.set(&known.id(), Some(Arc::new(rollout)));
             }
         }

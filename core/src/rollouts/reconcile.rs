@@ -110,6 +110,9 @@ impl Batch<'_> {
     }
 
     fn accepts_targets(&self, rollout: &Rollout) -> bool {
+        if rollout.status.is_mirror {
+            return false;
+        }
         let progress = self.tracker.progress.get(&rollout.id());
         let is_new = progress.is_none_or(|progress| progress.settled == 0);
         rollout.is_continuous() || (is_new && rollout.status.state.is_live())
@@ -378,7 +381,7 @@ impl Batch<'_> {
     }
 
     fn review_job(&mut self, execution: &mut Execution, record: &DeviceRecord) -> ReadResult {
-        if self.tracker.is_blocked(&execution.key)
+        if self.tracker.is_blocked(execution)
             && self.tracker.reminders.remove(&execution.key).is_some()
         {
             self.mark_obsolete(execution)?;

@@ -8,6 +8,7 @@ use super::{
     execution_record::{Details, Execution, Invocation, Source},
     execution_status::Status,
     site::SiteReport,
+    site_jobs::SiteJob,
 };
 use crate::{ids::Name, profiles::CommandResponse};
 
@@ -62,6 +63,10 @@ pub enum Request {
     FetchForSite(String),
     /// Adopt the status that this site reports. Since release 0.3.
     ReportOfSite(String, Box<SiteReport>),
+    /// Like [`Self::FetchForSite`], for jobs. Since release 0.4.
+    FetchJobsForSite(String),
+    /// At a site: starts or cancels a job of the cloud. Since release 0.4.
+    FollowCloud(Box<SiteJob>),
 }
 
 impl Request {

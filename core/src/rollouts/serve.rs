@@ -112,6 +112,13 @@ impl Batch<'_> {
                     document: None,
                 });
             },
+            Request::FetchJobsForSite(site) => {
+                return Ok(Reply {
+                    executions: self.fetch_jobs_for_site(device, &site),
+                    document: None,
+                });
+            },
+            Request::FollowCloud(job) => self.follow_cloud(&job)?,
             Request::ReportOfSite(site, report) => {
                 self.adopt_report(&site, *report);
                 None
@@ -198,6 +205,7 @@ impl Batch<'_> {
         }
 
         execution.request = Some(id);
+        execution.end_forwarding();
         if update.status == Status::Succeeded && self.lacks_certificate(&execution)? {
             execution.reason =
                 Some("the device reported success, but has no new certificate".into());
@@ -231,6 +239,8 @@ impl Batch<'_> {
         details: Option<Details>,
         step: StepTimer,
     ) {
+        // The device has come to the cloud, so its site must drop the job.
+        execution.end_forwarding();
         let limit = self.start(execution);
         execution.deadline = match step {
             StepTimer::Keep => execution.deadline,

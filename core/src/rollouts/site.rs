@@ -185,7 +185,7 @@ impl SiteCommand {
     }
 }
 
-fn truncate_text(mut text: String) -> String {
+pub(super) fn truncate_text(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(TEXT_MAX));
     text
 }

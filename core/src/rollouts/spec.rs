@@ -14,7 +14,9 @@ use crate::{
     ids::{ClientId, DeviceId, Name},
     json::{Json, JsonObject, members},
     query::{Query, spec::query},
-    resource::{Catalog, ChangeError, InvalidField, Kind, Resource, STATUS_FIELD, Spec},
+    resource::{
+        CLOUD_AUTHOR, Catalog, ChangeError, InvalidField, Kind, Resource, STATUS_FIELD, Spec,
+    },
     time::Timestamp,
 };
 
@@ -171,6 +173,10 @@ pub(crate) fn status(
             ..Status::new(&definition, revision, by, now)
         }));
     };
+    // The URLs of a mirror follow the node that runs the site's link.
+    if current.status.is_mirror && by == CLOUD_AUTHOR {
+        return Ok(status_to_json(&current.status));
+    }
     if current.status.state.has_started() {
         let is_open = current.is_continuous() && definition.targets.is_continuous;
         let before = stored.user_spec();
@@ -229,7 +235,11 @@ fn check_start(
         Action::Command(command) if catalog.is_deprecated(&command.name) => {
             wrong(format!("the command `{}` is deprecated", command.name))
         },
-        Action::Job { .. } => files::check_job(catalog, &definition.action).or_else(wrong),
+        Action::Job { .. } => {
+            let starts_later =
+                definition.is_draft || definition.schedule.start.is_some_and(|start| start > now);
+            files::check_job(catalog, &definition.action, starts_later).or_else(wrong)
+        },
         Action::Edit(patch) => action_spec::check_record_patch(catalog, patch).or_else(wrong),
         Action::Command(_) | Action::Shadow(..) | Action::RenewCertificate => Ok(()),
     }
@@ -247,14 +257,19 @@ pub(crate) fn apply_control(
     let found = stored.and_then(|stored| Some((stored, catalog.rollout_of(name, stored)?)));
     let (stored, rollout) =
         found.ok_or_else(|| ChangeError::NotFound(Kind::Rollout, name.clone()))?;
-    let status = rollout
+    let mut status = rollout
         .status
-        .apply_control(&rollout.definition, steer, by, now);
+        .apply_control(&rollout.definition, steer, by, now)
+        .map_err(ChangeError::State)?;
+    if !rollout.status.state.has_ended() {
+        // Release 0.3 drops pins, and a job can be older than its artifact.
+        for (artifact, pin) in files::pin(catalog, &rollout.definition.action) {
+            status.artifacts.entry(artifact).or_insert(pin);
+        }
+    }
+
     let mut wanted = stored.fields();
-    wanted.insert(
-        STATUS_FIELD,
-        status_to_json(&status.map_err(ChangeError::State)?),
-    );
+    wanted.insert(STATUS_FIELD, status_to_json(&status));
     Ok(wanted)
 }
 

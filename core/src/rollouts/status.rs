@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{Definition, PinnedArtifact, RETENTION};
-use crate::{ids::Name, time::Timestamp};
+use crate::{ids::Name, resource::CLOUD_AUTHOR, time::Timestamp};
 
 /// Maximum number of transitions in the history.
 const HISTORY_MAX: usize = 24;
@@ -182,6 +182,9 @@ pub struct Status {
     /// The artifacts of the job. Release 0.3 ignores this field, and drops it when it writes a status.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub artifacts: BTreeMap<Name, PinnedArtifact>,
+    /// At a site: the cloud selects and releases the devices. Since release 0.4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_mirror: bool,
 }
 
 impl Status {
@@ -200,6 +203,7 @@ impl Status {
             cancel: None,
             history: Vec::new(),
             artifacts: BTreeMap::new(),
+            is_mirror: by == CLOUD_AUTHOR,
         };
         status.record_transition(&RolloutOperation::Start.into(), by, now);
         status

@@ -2,8 +2,10 @@
 
 mod deleted;
 mod firmware;
+mod firmware_order;
 mod holds;
 mod profiles;
+mod site_jobs;
 mod sites;
 mod withdrawals;
 

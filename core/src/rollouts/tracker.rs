@@ -81,8 +81,8 @@ pub struct Tracker {
     /// The total size of the open direct commands.
     pub(super) command_bytes: usize,
     hold: Option<Hold>,
-    /// The rollouts that have a [`Rollout::blocker`].
-    blocked: BTreeSet<u64>,
+    /// The rollouts that have a [`Rollout::blocker`], and whether it also hides their started jobs.
+    blocked: BTreeMap<u64, bool>,
 }
 
 impl Tracker {
@@ -126,13 +126,14 @@ impl Tracker {
     ) {
         let mut toggled = changed.clone();
         toggled.retain(|id| {
-            if rollouts
+            if let Some(rollout) = rollouts
                 .get(*id)
-                .is_some_and(|rollout| rollout.blocker.is_some())
+                .filter(|rollout| rollout.blocker.is_some())
             {
-                self.blocked.insert(*id)
+                let hides_started = rollout.deliverable_document().is_none();
+                self.blocked.insert(*id, hides_started) != Some(hides_started)
             } else {
-                self.blocked.remove(id)
+                self.blocked.remove(id).is_some()
             }
         });
         if toggled.is_empty() {
@@ -152,15 +153,18 @@ impl Tracker {
         }
     }
 
-    pub(super) fn is_blocked(&self, key: &Key) -> bool {
-        key.rollout().is_some_and(|id| self.blocked.contains(&id))
+    /// A started job stays visible if possible: a device in its self-test needs the document, but no file.
+    pub(super) fn is_blocked(&self, execution: &Execution) -> bool {
+        let entry = execution.key.rollout().and_then(|id| self.blocked.get(&id));
+        entry.is_some_and(|hides_started| *hides_started || execution.status != Status::InProgress)
     }
 
     /// Whether the execution is hidden from its device.
     pub(super) fn is_held(&self, execution: &Execution) -> bool {
         self.hold.is_some_and(|hold| hold.covers(execution))
-            || self.is_blocked(&execution.key)
+            || self.is_blocked(execution)
             || execution.job_wait().is_some()
+            || execution.is_recalled()
     }
 
     /// Returns the minimum catalog revision required. An older catalog has rollouts that are older

@@ -60,6 +60,11 @@ impl Batch<'_> {
         }
         execution.reason = why.map(str::to_owned).or_else(|| execution.reason.take());
         if execution.is_fetched() {
+            if !execution.is_command() && !execution.is_recalled() {
+                // Drops the reason for which the site waited.
+                execution.reason = why.map(str::to_owned);
+                self.mark_obsolete(execution)?;
+            }
             self.cancel_at_site(execution);
             return Ok(());
         }

@@ -141,11 +141,8 @@ impl Node {
         let services = Services::new(settings::services(config, cluster.nodes.me()), dependencies);
         services.feed.load_recent(&config.node.data_dir).await;
         let user_settings = settings::users(config);
-        let users = Arc::new(UserService::new(
-            &user_settings,
-            &services.catalog,
-            &cluster.freshness,
-        ));
+        let users = UserService::new(&user_settings, &services.catalog, &cluster.freshness);
+        let users = Arc::new(users);
         let backends = Backends {
             services: Arc::clone(&services),
             gatekeeper: Arc::clone(&users) as Arc<dyn Gatekeeper>,
@@ -162,13 +159,14 @@ impl Node {
         };
         health.mark_listening();
         edges.add_cluster_endpoints(cluster.addresses());
+
         let mut tasks = start_tasks(&services, &access, &cluster, &engine, &edges, system);
         let signers = &services.issuer.signers;
         tasks.extend(early);
         tasks.extend(services.cluster.start_backups(config.backup.as_deref()));
         let bootstrap =
             users::bootstrap(&user_settings, &users, signers, cluster.is_standalone()).await;
-        tasks.push(Arc::clone(&services.sites).start());
+        tasks.push(Arc::clone(&services.sites).start(edges.endpoints().api));
         tasks.push(health.log_slow_start());
         let data_dir = &config.node.data_dir;
         tasks.push(health.replicas.start(&services.cluster, data_dir));

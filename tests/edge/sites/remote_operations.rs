@@ -33,7 +33,7 @@ fn command(cloud: &Member, id: &str) -> Value {
 }
 
 /// Waits until the site has reported the device as online to the cloud.
-fn await_online(pair: &SiteFixture, device: &str) {
+pub(super) fn await_online(pair: &SiteFixture, device: &str) {
     eventually("the cloud shows the device as online", || {
         pair.sync();
         (get(pair.cloud(), &format!("devices/{device}"))["state"] == "online").then_some(())

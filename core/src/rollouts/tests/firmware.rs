@@ -10,7 +10,7 @@ const SUCCEEDED: &str = r#"{"status":"SUCCEEDED"}"#;
 
 impl Fixture {
     /// Starts with the artifacts `1`, `2` and `3`, which have these versions.
-    fn running(version: &str) -> Self {
+    pub(super) fn running(version: &str) -> Self {
         let mut world = Self::new();
         for version in ["1", "2", "3"] {
             world.upload(version, version).unwrap();
@@ -25,7 +25,7 @@ impl Fixture {
             .change(Artifact, version, Verb::Replace(spec.to_string()))
     }
 
-    fn report_version(&mut self, version: &str) {
+    pub(super) fn report_version(&mut self, version: &str) {
         let fields = &mut self.rows.record.as_mut().unwrap().attributes.derived.fields;
         fields.insert("firmware".to_owned(), vec![version.to_owned()]);
         self.tracker
@@ -34,12 +34,12 @@ impl Fixture {
     }
 
     /// Creates a rollout without releasing the device.
-    fn prepare(&mut self, rollout: &str, spec: &Value) {
+    pub(super) fn prepare(&mut self, rollout: &str, spec: &Value) {
         self.defined.put(rollout, spec).unwrap();
         self.advance(Duration::ZERO);
     }
 
-    fn install_next(&mut self, version: &str) {
+    pub(super) fn install_next(&mut self, version: &str) {
         let job = self.job("start-next", "");
         assert_eq!(job["execution"]["jobDocument"]["version"], version);
         self.report_version(version);
@@ -50,7 +50,7 @@ impl Fixture {
     }
 
     /// Returns the status and the code that the API shows.
-    fn shown(&self, rollout: &str) -> String {
+    pub(super) fn shown(&self, rollout: &str) -> String {
         let id = self.rollouts.named(&name(rollout)).unwrap().id();
         let mut execution = self.rows.executions[&Key::for_rollout(id, d())].clone();
         self.rollouts.explain_wait(&mut execution);
@@ -61,7 +61,7 @@ impl Fixture {
         format!("{} {code}", execution.status)
     }
 
-    fn offered(&mut self) -> Value {
+    pub(super) fn offered(&mut self) -> Value {
         self.job("$next/get", "")["execution"]["jobId"].take()
     }
 
@@ -74,8 +74,12 @@ impl Fixture {
     }
 }
 
-fn firmware(artifact: &str) -> Value {
+pub(super) fn firmware(artifact: &str) -> Value {
     json!({"action": {"firmware": {"artifact": artifact}}})
+}
+
+pub(super) fn superseding(artifact: &str) -> Value {
+    json!({"action": {"firmware": {"artifact": artifact, "supersede": true}}})
 }
 
 fn with_option(option: &str) -> Value {
@@ -143,11 +147,11 @@ fn a_newer_rollout_continues_after_an_older_one() {
 }
 
 #[test]
-fn a_device_that_missed_rollouts_gets_only_the_last() {
+fn a_superseding_rollout_replaces_queued_jobs() {
     for (artifact, expected) in [("3", json!("last")), ("1", Value::Null)] {
         let mut world = Fixture::running("1");
         world.start("r", &firmware("2"));
-        world.start("last", &firmware(artifact));
+        world.start("last", &superseding(artifact));
         assert_eq!(world.shown("r"), "skipped SUPERSEDED");
         assert!(!world.is_announced("r"));
         assert_eq!(world.offered(), expected);
@@ -332,9 +336,45 @@ fn a_started_job_of_an_aborted_rollout_does_not_get_another_file() {
         world.defined.control(operation).unwrap();
     }
     world.defined.change(Artifact, "2", Verb::Delete).unwrap();
-    world.upload("2", "f").unwrap();
+    assert!(world.upload("2", "f").is_err());
     assert_eq!(world.offered(), Value::Null);
     assert_eq!(world.shown("r"), "in progress FILE_UNAVAILABLE");
+
+    world.start("fix", &firmware("3"));
+    assert_eq!(world.offered(), "fix");
+}
+
+#[test]
+fn a_draft_can_precede_its_artifact_and_pins_it_at_the_start() {
+    let mut world = Fixture::running("1");
+    let mut spec = plain_job("${umbel:artifact:9}");
+    spec["draft"] = json!(true);
+    world.prepare("r", &spec);
+    world.upload("9", "9").unwrap();
+    world.defined.control(RolloutOperation::Start).unwrap();
+
+    world.defined.catalog.put(Artifact, &name("9"), None);
+    assert!(world.upload("9", "f").is_err());
+    world.upload("9", "9").unwrap();
+}
+
+#[test]
+fn a_started_job_stays_visible_without_its_file() {
+    for lacks_url_key in [false, true] {
+        let mut world = Fixture::running("1");
+        let mut spec = firmware("2");
+        spec["action"]["firmware"]["download_origin"] = json!("https://cloud");
+        world.start("r", &spec);
+        world.job("start-next", "");
+        world.rollouts = world.rollouts.with_availability(&Availability {
+            missing: [[0x22; 32]].into(),
+            lacks_url_key,
+        });
+
+        let document = world.job("$next/get", "")["execution"]["jobDocument"].take();
+        assert_eq!(document["version"], "2");
+        assert_eq!(document["url"].is_null(), lacks_url_key);
+    }
 }
 
 #[test]
@@ -374,11 +414,13 @@ fn a_job_with_a_placeholder_that_cannot_be_filled_is_rejected() {
     for url in [
         "${umbel:artifact:9}",
         "${umbel:artifact:2",
-        "${umbel:file:2}",
         "${umbel:artifact:2?expires_in=8d}",
         "${aws:iot:s3-presigned-url:file}",
     ] {
         assert!(world.defined.put("r", &plain_job(url)).is_err(), "{url}");
     }
-    world.defined.put("r", &plain_job("${HOME}")).unwrap();
+    world
+        .defined
+        .put("r", &plain_job("${HOME} ${umbel:file:2} ${aws:iot:thing}"))
+        .unwrap();
 }

@@ -34,6 +34,7 @@ impl SiteService {
         site: &str,
         secret: &str,
         body: &[u8],
+        fetches_jobs: bool,
     ) -> Result<Vec<u8>, LinkError> {
         let (shown, party) = (
             digest(secret),
@@ -48,10 +49,30 @@ impl SiteService {
         if !is_known && !matches!(call, SiteRequest::Join(_)) {
             return Err(UNKNOWN_SITE);
         }
-        let reply = match call {
-            SiteRequest::Join(secret) => self.admit(site, &shown, secret).await?,
+        if !fetches_jobs
+            && matches!(call, SiteRequest::Sync(_))
+            && let Err(error) = Box::pin(self.decline_jobs(site)).await
+        {
+            tracing::debug!(site, %error, "the jobs of an older site stay open until its next call");
+        }
+
+        let reply = Box::pin(self.dispatch(&party, &shown, call)).await?;
+        let reply = wire::encode(&reply)?;
+        metrics::count_bytes(site, reply.len(), body.len());
+        Ok(reply)
+    }
+
+    async fn dispatch(
+        &self,
+        party: &LinkedSite,
+        shown: &Digest,
+        call: SiteRequest,
+    ) -> Result<CloudResponse, LinkError> {
+        let site = party.site.as_str();
+        Ok(match call {
+            SiteRequest::Join(secret) => self.admit(site, shown, secret).await?,
             SiteRequest::Sync(batch) => CloudResponse::Synced(Box::new(
-                Box::pin(self.handle_batch(&party, &shown, *batch)).await?,
+                Box::pin(self.handle_batch(party, shown, *batch)).await?,
             )),
             SiteRequest::Manifest => self.manifest(site).await?,
             SiteRequest::Fetch(keys) => self.fetch(site, &keys).await?,
@@ -61,14 +82,19 @@ impl SiteService {
             SiteRequest::Deletions(done) => Box::pin(self.exchange_deletions(site, &done)).await?,
             SiteRequest::Commands(after) => Box::pin(self.list_commands(site, after)).await?,
             SiteRequest::Report(reports) => Box::pin(self.store_reports(site, reports)).await?,
+            SiteRequest::Jobs(after) => {
+                CloudResponse::Jobs(Box::pin(self.list_jobs(site, after)).await?)
+            },
+            SiteRequest::JobsOf(devices) => {
+                CloudResponse::Jobs(Box::pin(self.jobs_of(site, &devices)).await?)
+            },
+            SiteRequest::File(part) => Box::pin(self.read_file(part)).await?,
+            SiteRequest::Obsolete(mirrors) => Box::pin(self.find_obsolete(mirrors)).await?,
             SiteRequest::Wait(edition) | SiteRequest::WaitWithCommands(edition) => {
                 let with_commands = matches!(call, SiteRequest::WaitWithCommands(_));
                 CloudResponse::Waited(Box::pin(self.long_poll(site, edition, with_commands)).await?)
             },
-        };
-        let reply = wire::encode(&reply)?;
-        metrics::count_bytes(site, reply.len(), body.len());
-        Ok(reply)
+        })
     }
 
     async fn admit(

@@ -21,10 +21,10 @@ use super::{
 };
 
 /// The most devices in one reply.
-const DEVICES_MAX: usize = 128;
+pub(super) const DEVICES_MAX: usize = 128;
 
-/// The state of the cloud's commands after an exchange.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The state of the cloud's commands or jobs after an exchange.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CommandProgress {
     /// The cloud did not list them. Release 0.2 cannot.
     Unknown,
@@ -209,7 +209,7 @@ async fn superseded(
     Ok(command.superseded(&list_all(executions, listing).await?, asked_at))
 }
 
-async fn list_all(
+pub(super) async fn list_all(
     executions: &Executions,
     mut listing: Listing,
 ) -> Result<Vec<Execution>, Refused> {
@@ -236,7 +236,10 @@ async fn request_execution(
 }
 
 /// Sends reports in calls that fit the body limit of a request.
-async fn send_reports(dialer: &Dialer, mut reports: Vec<SiteReport>) -> Result<(), LinkError> {
+pub(super) async fn send_reports(
+    dialer: &Dialer,
+    mut reports: Vec<SiteReport>,
+) -> Result<(), LinkError> {
     while !reports.is_empty() {
         let mut bytes = 0;
         let fitting = reports.iter().take_while(|report| {

@@ -12,7 +12,7 @@ use umbel_web::{ResponseLimits, WebClient};
 
 use super::{
     metrics,
-    model::{LinkError, exchange_path},
+    model::{JOBS_HEADER, LinkError, exchange_path},
     wire::{self, CloudResponse, SiteRequest},
 };
 
@@ -69,6 +69,7 @@ impl Dialer {
         let request = Request::post(format!("{url}{}", exchange_path(&self.site)))
             .header(header::AUTHORIZATION, format!("Bearer {}", self.secret))
             .header(header::CONTENT_TYPE, "application/octet-stream")
+            .header(JOBS_HEADER, "1")
             .body(Full::new(body));
         let (status, reply) = self
             .web

@@ -20,6 +20,7 @@ use super::{
     cloud::count_settled,
     commands::CommandProgress,
     dialer::Dialer,
+    download::Downloader,
     links::encryption_context,
     metrics,
     model::LinkError,
@@ -62,12 +63,17 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
         mirrored: None,
         began: Timestamp::default(),
         commands: CommandProgress::Unknown,
+        jobs: CommandProgress::Unknown,
+        downloader: Downloader::default(),
         follow_up: BACKOFF.first,
     };
     let mut dialer = None;
     loop {
         let requested = this.link().await.map_or(0, |(link, _)| link.requested);
-        let outcome = match dialer.take().map_or_else(|| this.dialer(&cloud), Ok) {
+        let outcome = match dialer
+            .take()
+            .map_or_else(|| this.dialer(&cloud).map(Arc::new), Ok)
+        {
             Ok(open) => Box::pin(this.exchange(dialer.insert(open))).await,
             Err(why) => Err(why),
         };
@@ -76,15 +82,16 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
         let waiting = Instant::now();
         tokio::select! {
             () = Box::pin(this.wait_until_due()) => {},
-            () = Box::pin(this.wait_for_cloud_changes(dialer.as_ref())) => {},
+            () = Box::pin(this.wait_for_cloud_changes(dialer.as_deref())) => {},
         }
         // An earlier exchange has another cause, such as a device that has connected and will now answer.
-        this.follow_up =
-            if this.commands == CommandProgress::Waiting && waiting.elapsed() >= this.follow_up {
-                this.follow_up.saturating_mul(2)
-            } else {
-                BACKOFF.first
-            };
+        this.follow_up = if this.commands.max(this.jobs) == CommandProgress::Waiting
+            && waiting.elapsed() >= this.follow_up
+        {
+            this.follow_up.saturating_mul(2)
+        } else {
+            BACKOFF.first
+        };
     }
 }
 
@@ -103,6 +110,8 @@ struct ExchangeLoop {
     /// Start time of the last exchange.
     began: Timestamp,
     commands: CommandProgress,
+    jobs: CommandProgress,
+    downloader: Downloader,
     /// The pause after which a live site looks for results of open commands.
     follow_up: Duration,
 }
@@ -159,14 +168,20 @@ impl ExchangeLoop {
         Ok(changed.await?)
     }
 
-    async fn exchange(&mut self, dialer: &Dialer) -> Result<(), LinkError> {
+    async fn exchange(&mut self, dialer: &Arc<Dialer>) -> Result<(), LinkError> {
+        self.jobs = CommandProgress::Unknown;
         self.began = self.sites.now();
         // First, so that deleted events are not sent.
         let has_deletions = Box::pin(self.sites.begin_deletions(dialer)).await?;
         // Before the changes, so that a long sync delays no command. A failure here must not stop the sync.
         let first = Box::pin(self.sites.run_commands(dialer, self.commands)).await;
         self.commands = *first.as_ref().unwrap_or(&CommandProgress::Unknown);
-        Box::pin(self.sync(dialer, has_deletions)).await?;
+        let synced = Box::pin(self.sync(dialer, has_deletions)).await;
+        // After the changes, so that the cloud knows each device's version. A stalled sync must not delay an abort.
+        if synced.is_ok() || self.commands != CommandProgress::Unknown {
+            self.jobs = Box::pin(self.sites.run_jobs(dialer, &mut self.downloader)).await?;
+        }
+        synced?;
         // Devices may have answered meanwhile.
         if first.is_err() || self.commands == CommandProgress::Moving {
             let second = Box::pin(self.sites.run_commands(dialer, self.commands)).await?;
@@ -414,10 +429,12 @@ impl ExchangeLoop {
                 .checked_sub(1)
                 .map(|more| BACKOFF.delay(more, 0));
             let pause = link.pace.interval().min(backoff.unwrap_or(Duration::MAX));
-            if began.elapsed() >= pause || link.requested > link.served {
+            let has_file = self.jobs.are_open() && self.downloader.has_result();
+            if began.elapsed() >= pause || link.requested > link.served || has_file {
                 return;
             }
-            let may_have_results = self.commands.are_open() && began.elapsed() >= self.follow_up;
+            let may_have_results =
+                self.commands.max(self.jobs).are_open() && began.elapsed() >= self.follow_up;
             let is_live = link.pace.is_live && backoff.is_none();
             if is_live && (may_have_results || self.has_unsent_changes(&link).await == Ok(true)) {
                 return;

@@ -296,8 +296,9 @@ impl SiteService {
         site: &'a str,
         secret: &'a str,
         call: &'a [u8],
+        fetches_jobs: bool,
     ) -> BoxFuture<'a, Result<Vec<u8>, LinkError>> {
-        Box::pin(self.serve(site, secret, call))
+        Box::pin(self.serve(site, secret, call, fetches_jobs))
     }
 
     /// Joins a cloud and returns the site name. Non-empty `urls` override those in the token.

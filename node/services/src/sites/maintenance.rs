@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
@@ -25,7 +26,10 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(5);
 
 impl SiteService {
     /// Runs link maintenance until the handle is dropped.
-    pub fn start(self: Arc<Self>) -> TaskHandle {
+    pub fn start(self: Arc<Self>, api_address: Option<SocketAddr>) -> TaskHandle {
+        if let Some(address) = api_address {
+            self.api_address.get_or_init(|| address);
+        }
         let upkeep = LinkMaintenance {
             sites: self,
             exchanges: None,

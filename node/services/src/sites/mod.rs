@@ -3,7 +3,7 @@
 //!
 //! The site connects ([`exchange`], [`dialer`]) and any cloud node responds ([`cloud`]). All calls
 //! can be retried ([`wire`]). Both sides send and apply changes in the same way ([`transfer`]). The
-//! site receives [`resources`], trust ([`ca`]) and [`commands`], and sends [`upload`] and command
+//! site receives [`resources`], trust ([`ca`]), [`commands`] and [`jobs`], and sends [`upload`] and
 //! results. The owner of the first shard maintains the links ([`maintenance`]). [`links`] serves
 //! operator requests.
 
@@ -12,7 +12,11 @@ mod cloud;
 mod commands;
 mod deletions;
 mod dialer;
+mod download;
 mod exchange;
+mod job_listing;
+mod job_mirrors;
+mod jobs;
 mod links;
 mod maintenance;
 mod metrics;
@@ -25,7 +29,11 @@ mod transfer;
 mod upload;
 mod wire;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
 
 use tokio::sync::Semaphore;
 use umbel_actors::{Refused, SiteStore};
@@ -34,7 +42,8 @@ use umbel_core::time::Timestamp;
 pub use self::{
     metrics::describe,
     model::{
-        LinkError, LinkStatus, PendingDeletion, PersonDeletion, SiteTokenRequest, exchange_path,
+        JOBS_HEADER, LinkError, LinkStatus, PendingDeletion, PersonDeletion, SiteTokenRequest,
+        exchange_path,
     },
 };
 use crate::certificates::{CertificateService, Signers};
@@ -58,6 +67,8 @@ pub struct SiteService {
     /// Path of the API's TLS certificate, if any.
     api_certificate: Option<PathBuf>,
     waiting: Semaphore,
+    /// The bound address of the HTTPS API, if any.
+    api_address: OnceLock<SocketAddr>,
 }
 
 impl SiteService {
@@ -78,6 +89,7 @@ impl SiteService {
             shards,
             api_certificate: settings.api_certificate,
             waiting: Semaphore::new(LONG_POLLS_MAX),
+            api_address: OnceLock::new(),
         })
     }
 

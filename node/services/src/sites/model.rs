@@ -12,6 +12,9 @@ use umbel_core::{
 
 use crate::{catalog, certificates};
 
+/// Marks the calls of a site that fetches jobs. Unlike a new field, a header does not disturb an older cloud.
+pub const JOBS_HEADER: &str = "umbel-site-jobs";
+
 /// Returns the path of the exchange endpoint, relative to the cloud's URL.
 pub fn exchange_path(site: &str) -> String {
     format!("/api/v1/sites/{site}/exchange")

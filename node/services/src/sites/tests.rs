@@ -117,6 +117,29 @@ fn deletion_encoding_is_stable() {
 }
 
 #[test]
+fn job_encoding_is_stable() {
+    let job = serde_json::json!({
+        "key": {"device": "d", "source": {"Rollout": 7}}, "mirror": "m", "queued_at": 5,
+        "number": 2, "retries": [1, 0], "is_canceled": true,
+    });
+    let page = JobPage {
+        jobs: vec![serde_json::from_str(&job.to_string()).unwrap()],
+        sources: vec![JobSource {
+            mirror: Name::parse("m").unwrap(),
+            spec: "s".to_owned(),
+            artifacts: [].into(),
+        }],
+        next: None,
+    };
+    assert_eq!(
+        hex(&CloudResponse::Jobs(page)),
+        "01090101640007016d00050201000000010001016d01730000"
+    );
+    assert_eq!(hex(&SiteRequest::Jobs(None)), "010a00");
+    assert_eq!(hex(&SiteRequest::Obsolete(Mirrors::default())), "010d0000");
+}
+
+#[test]
 fn command_encoding_is_stable() {
     let (device, now) = (ClientId::parse("d").unwrap(), Timestamp::from_millis(5));
     let name = Name::parse("c").unwrap();

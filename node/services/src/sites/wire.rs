@@ -1,15 +1,15 @@
 //! Wire protocol between a site and the cloud. They are upgraded independently: only append
 //! variants, and add fields only with a new format version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_actors::sites::{Change, Ticket, Verdict};
 use umbel_core::{
     certificates::CertificateId,
     events::EventPart,
-    ids::{ClientId, DeviceId},
-    rollouts::execution::{SiteCommand, SiteReport},
+    ids::{ClientId, DeviceId, Name},
+    rollouts::execution::{SiteCommand, SiteJob, SiteReport},
     sites::{BatchHeader, Digest},
     time::Timestamp,
 };
@@ -19,6 +19,7 @@ use super::{
     deletions::{Deletion, DeletionReport},
     model::LinkError,
 };
+use crate::artifacts::replication::ReadArtifact;
 
 const FORMAT: u8 = 1;
 /// Approximate size of the changes in one message. With its receipts, a call stays within the
@@ -53,6 +54,14 @@ pub(super) enum SiteRequest {
     Report(Vec<SiteReport>),
     /// Like [`SiteRequest::Wait`], but also returns for a new command. Since release 0.3.
     WaitWithCommands(u64),
+    /// Lists the open jobs of the devices after this one. Since release 0.4, like the following requests.
+    Jobs(Option<ClientId>),
+    /// Lists the open jobs of these devices.
+    JobsOf(Vec<ClientId>),
+    /// Reads a part of an artifact's file.
+    File(ReadArtifact),
+    /// Selects the mirrors that the site can delete.
+    Obsolete(Mirrors),
 }
 
 /// The cloud's responses, in the same order as the requests.
@@ -73,6 +82,35 @@ pub(super) enum CloudResponse {
     /// Ordered by device, then by age.
     Commands(Vec<SiteCommand>),
     Reported,
+    Jobs(JobPage),
+    /// May be shorter than requested.
+    File(bytes::Bytes),
+    Obsolete(Mirrors),
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct JobPage {
+    /// Ordered by device, then by age.
+    pub(super) jobs: Vec<SiteJob>,
+    /// The rollouts of these jobs, except those that lack a file.
+    pub(super) sources: Vec<JobSource>,
+    /// Pagination cursor.
+    pub(super) next: Option<ClientId>,
+}
+
+/// The specs that a site needs for the jobs of one rollout.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct JobSource {
+    pub(super) mirror: Name,
+    pub(super) spec: String,
+    pub(super) artifacts: BTreeMap<Name, String>,
+}
+
+/// Resources that a site has created for the cloud's jobs.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Mirrors {
+    pub(super) rollouts: BTreeSet<Name>,
+    pub(super) artifacts: BTreeSet<Name>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

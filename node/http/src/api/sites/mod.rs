@@ -14,7 +14,7 @@ use axum::{
 use bytes::Bytes;
 use umbel_services::{
     certificates::Refused,
-    sites::{LinkError, SiteService, exchange_path},
+    sites::{JOBS_HEADER, LinkError, SiteService, exchange_path},
 };
 
 use super::{
@@ -58,9 +58,10 @@ async fn handle_exchange(
         "only a linked site can call this endpoint",
     ))?;
     context.gatekeeper.confirm().await?;
+    let fetches_jobs = headers.contains_key(JOBS_HEADER);
     let mut stop = context.stop.clone();
     tokio::select! {
-        answer = site_links(&context)?.answer(&name, secret, &call) => Ok(answer?),
+        answer = site_links(&context)?.answer(&name, secret, &call, fetches_jobs) => Ok(answer?),
         // A long poll would delay shutdown, and every call can be retried.
         Ok(_) = stop.wait_for(|is_stopping| *is_stopping) => Err(Problem::new(Kind::Stopping)),
     }

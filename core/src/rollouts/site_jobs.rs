@@ -1,0 +1,275 @@
+//! Jobs with files, for devices that connect to an edge site.
+//!
+//! The cloud releases the devices. The site has a mirror of the rollout without targets, and adds
+//! an execution for each [`SiteJob`]. Fetching, reports and cancellation work as for commands
+//! ([`super::forward`]).
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{
+    Rollout, State,
+    batch::{Batch, ReadResult},
+    eligibility::running_version,
+    execution_record::{Execution, JobWait, Key},
+    execution_status::Status,
+    forward::{CANCEL, REPORT_GRACE, SITE},
+    site::{SiteReport, truncate_text},
+};
+use crate::{
+    artifacts::urls,
+    cluster::Release,
+    device::DeviceRecord,
+    ids::{ClientId, Name},
+    time::Timestamp,
+};
+
+/// An open job of the cloud. Part of the site link's wire format since release 0.4.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteJob {
+    /// The execution in the cloud.
+    pub key: Key,
+    /// The name of the rollout at the site.
+    pub mirror: Name,
+    /// Explains why the site must not start the job yet.
+    pub obstacle: Option<String>,
+    queued_at: Timestamp,
+    number: u64,
+    retries: (u8, u8),
+    /// The status and the reason that the site reported last.
+    confirmed: Option<Status>,
+    reason: Option<String>,
+    is_canceled: bool,
+    /// Time left for the device to start.
+    expires: Option<Duration>,
+}
+
+impl SiteJob {
+    /// Converts an execution that the site has fetched.
+    pub fn new(execution: &Execution, rollout: &Rollout, now: Timestamp) -> Self {
+        let extension = rollout.definition.timeout.unwrap_or_default() + REPORT_GRACE;
+        let awaited = rollout
+            .blocker
+            .as_deref()
+            .or_else(|| rollout.is_held.then_some(super::hold::AWAITED));
+        Self {
+            key: execution.key.clone(),
+            mirror: rollout.mirror_name(),
+            obstacle: awaited.map(|awaited| format!("waiting for {awaited}")),
+            queued_at: execution.queued_at,
+            number: execution.number,
+            retries: execution.retries,
+            confirmed: execution.is_confirmed().then_some(execution.status),
+            reason: execution.reason.clone(),
+            is_canceled: execution.details.contains_key(CANCEL),
+            expires: execution
+                .deadline
+                .map(|at| at.since(now).saturating_sub(extension)),
+        }
+    }
+
+    /// Whether the site starts the job, if it has no execution for it.
+    pub fn may_start(&self) -> bool {
+        self.obstacle.is_none() && self.report_without_execution().is_open()
+    }
+
+    /// Reports the site's execution or its absence, unless the cloud knows this state.
+    pub fn report(&self, local: Option<&Execution>) -> Option<SiteReport> {
+        let report = match local {
+            None => self.report_without_execution(),
+            Some(local) => {
+                let reason = local
+                    .job_wait()
+                    .map(JobWait::reason)
+                    .or(local.reason.as_deref());
+                SiteReport {
+                    code: local.code.clone(),
+                    ..self.report_status(local.status, reason)
+                }
+            },
+        };
+        (self.confirmed != Some(report.status) || self.reason != report.reason).then_some(report)
+    }
+
+    fn report_without_execution(&self) -> SiteReport {
+        if self.confirmed == Some(Status::InProgress) {
+            self.report_status(
+                Status::Failed,
+                Some("the site has lost the job, so its result is unknown"),
+            )
+        } else if self.is_canceled {
+            self.report_status(Status::Canceled, None)
+        } else if self.expires == Some(Duration::ZERO) {
+            self.report_status(
+                Status::Expired,
+                Some("the job or its file reached the site too late"),
+            )
+        } else {
+            self.report_status(Status::Queued, self.obstacle.as_deref())
+        }
+    }
+
+    /// Skips the device, because its site cannot run jobs of the cloud.
+    pub fn unsupported(&self, site: &str) -> SiteReport {
+        let reason = format!(
+            "the site `{site}` cannot receive firmware: upgrade all its nodes to release 0.4, or start the rollout at the site"
+        );
+        SiteReport {
+            code: Some("SITE_TOO_OLD".to_owned()),
+            ..self.report_status(Status::Skipped, Some(&reason))
+        }
+    }
+
+    pub fn report_status(&self, status: Status, reason: Option<&str>) -> SiteReport {
+        SiteReport {
+            key: self.key.clone(),
+            queued_at: self.queued_at,
+            status,
+            code: None,
+            reason: reason.map(|reason| truncate_text(reason.to_owned())),
+            result: None,
+        }
+    }
+}
+
+impl Rollout {
+    /// Returns the name at a site. The ID and the time separate rollouts that reuse a name, also after a restore.
+    pub fn mirror_name(&self) -> Name {
+        let suffix = xxhash_rust::xxh3::xxh3_64_with_seed(
+            &self.id().to_le_bytes(),
+            self.status.created_at.millis(),
+        );
+        Name::parse(&format!(
+            "cloud-{:.40}-{:08x}",
+            self.name.as_str(),
+            suffix >> 32
+        ))
+        .expect("the name is valid")
+    }
+
+    /// Whether sites keep their mirror even without open jobs. Devices finish the jobs that they started before an abort.
+    pub fn needs_mirror(&self, now: Timestamp) -> bool {
+        self.status.state != State::Done
+            && self
+                .status
+                .ended_at
+                .is_none_or(|at| now.since(at) < REPORT_GRACE)
+    }
+
+    /// Extracts the spec of the mirror from this rollout's stored spec. Gates can hold secrets, and targets name other sites' devices.
+    pub fn mirror_spec(&self, stored: &str) -> String {
+        let stored: Value = serde_json::from_str(stored).unwrap_or_default();
+        let action = match stored.pointer("/action/job") {
+            Some(job) => {
+                json!({"job": {"document": self.definition.action.document(), "namespace": job.get("namespace")}})
+            },
+            None => json!(stored.get("action")),
+        };
+        let spec = json!({
+            "description": format!("Runs the jobs of the cloud's rollout {}", self.name),
+            "targets": {"query": "NOT *", "continuous": true},
+            "action": action,
+            "timeout": stored.get("timeout"),
+        });
+        spec.to_string()
+    }
+}
+
+/// Points the URLs of a mirror's spec to the site's HTTPS API. Without one, firmware jobs offer only the MQTT stream.
+pub fn localize_mirror(spec: &str, origin: Option<&str>) -> Result<String, String> {
+    let mut spec: Value = serde_json::from_str(spec).map_err(|error| error.to_string())?;
+    if let Some(Value::Object(firmware)) = spec.pointer_mut("/action/firmware")
+        && firmware
+            .remove("download_origin")
+            .is_some_and(|cloud| cloud.is_string())
+    {
+        match origin {
+            Some(origin) => firmware.insert("download_origin".to_owned(), origin.into()),
+            None => firmware.remove("url_lifetime"),
+        };
+    }
+    if let Some(Value::Object(job)) = spec.pointer_mut("/action/job") {
+        job.retain(|_, value| !value.is_null());
+    }
+    if let Some(Value::String(document)) = spec.pointer_mut("/action/job/document") {
+        let origin = origin
+            .ok_or("the job has a URL, but the site has no HTTPS API: configure `[api]` there")?;
+        *document = urls::with_origin(document, origin);
+    }
+    Ok(spec.to_string())
+}
+
+impl Batch<'_> {
+    /// In the cloud: addresses a queued job to the device's site, or takes it back if the device has left.
+    pub(super) fn forward_job(&mut self, execution: &mut Execution, record: Option<&DeviceRecord>) {
+        let site = record.and_then(DeviceRecord::remote_site);
+        if execution.status == Status::Queued
+            && site != execution.site()
+            && self
+                .rollout(&execution.key)
+                .is_some_and(|rollout| !rollout.files.is_empty())
+            && self.context.store.oldest_release() >= Release::V0_4
+        {
+            execution.end_forwarding();
+            execution.is_restored = site.is_some();
+            execution
+                .details
+                .extend(site.map(|site| (SITE.to_owned(), site.to_owned())));
+            self.set_status(execution, Status::Queued);
+        }
+    }
+
+    /// In the cloud: returns the open jobs of a device that a site runs, oldest first.
+    pub(super) fn fetch_jobs_for_site(&mut self, device: &ClientId, site: &str) -> Vec<Execution> {
+        let open = self.tracker.open_of(device);
+        let mut jobs: Vec<_> = open
+            .filter(|job| !job.is_command() && job.site() == Some(site))
+            .cloned()
+            .collect();
+        jobs.sort_by_key(|job| job.queued_at);
+        for job in &mut jobs {
+            self.mark_fetched(job);
+        }
+        jobs
+    }
+
+    /// At a site: starts or cancels a job of the cloud, and returns its execution. Idempotent.
+    pub(super) fn follow_cloud(&mut self, job: &SiteJob) -> ReadResult<Option<Execution>> {
+        let device = &job.key.device;
+        let mirror = self.context.rollouts.named(&job.mirror);
+        let Some(mirror) = mirror.filter(|mirror| mirror.status.is_mirror) else {
+            return Ok(None);
+        };
+        let mut stored = self.get(&Key::for_rollout(mirror.id(), device.clone()))?;
+
+        if let Some(mut local) = stored.take_if(|local| local.number == job.number) {
+            // The cloud has to repeat its decision if the device has started meanwhile.
+            if job.is_canceled && local.status == job.confirmed.unwrap_or(Status::Queued) {
+                self.withdraw(&mut local, Status::Canceled, None)?;
+            }
+            return Ok(Some(local));
+        }
+        if !job.may_start() {
+            return Ok(None);
+        }
+        if let Some(earlier) = stored {
+            self.remove(&earlier);
+        }
+
+        let record = self.context.store.record(device)?;
+        let mut local = Execution::for_rollout(mirror, device, self.context.now);
+        local.number = job.number;
+        local.retries = job.retries;
+        self.expect_version(&mut local, record.as_deref().and_then(running_version));
+        self.insert(&local);
+
+        if self.check_release(&mut local)? {
+            local.number = job.number.saturating_sub(1);
+            self.queue_for(&mut local, job.expires);
+            self.advance(&mut local)?;
+        }
+        Ok(Some(local))
+    }
+}

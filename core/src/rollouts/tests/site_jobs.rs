@@ -1,0 +1,183 @@
+//! Firmware jobs that the cloud forwards to the device's site.
+
+use super::{
+    firmware::{firmware, superseding},
+    *,
+};
+use crate::{
+    catalog::{Change, Conditions, Decision, decide},
+    device::Evidence,
+    resource::{CLOUD_AUTHOR, Kind::Rollout},
+    rollouts::localize_mirror,
+};
+
+struct Pair {
+    cloud: Fixture,
+    site: Fixture,
+}
+
+impl Pair {
+    fn with_rollout(spec: &Value) -> Self {
+        let mut cloud = Fixture::running("1");
+        let record = cloud.rows.record.as_mut().unwrap();
+        record.session = None;
+        record.evidence = Evidence::Site;
+        record.attributes.site = Some("hq".to_owned());
+        cloud.start("r", spec);
+        Self {
+            cloud,
+            site: Fixture::running("1"),
+        }
+    }
+
+    fn mirror(&mut self, rollout: &str) {
+        let catalog = &self.cloud.defined.catalog;
+        let rollout = catalog.rollout(&name(rollout)).unwrap();
+        let spec = rollout.mirror_spec(&catalog.get(Rollout, &rollout.name).unwrap().spec);
+        let change = Change {
+            kind: Rollout,
+            name: rollout.mirror_name(),
+            verb: Verb::Replace(localize_mirror(&spec, Some("https://hq")).unwrap()),
+            conditions: Conditions::default(),
+            by: CLOUD_AUTHOR.to_owned(),
+        };
+        let site = &mut self.site.defined;
+        site.revision += 1;
+        if let Decision::Put(resource) =
+            decide(&site.catalog, &change, site.revision, site.now).unwrap()
+        {
+            site.catalog.put(Rollout, &change.name, Some(resource));
+        }
+    }
+
+    fn fetch(&mut self, site: &str) -> Vec<SiteJob> {
+        let reply = self
+            .cloud
+            .request(Request::FetchJobsForSite(site.to_owned()))
+            .unwrap();
+        let jobs = reply.executions.iter().map(|job| {
+            self.mirror(job.name.as_str());
+            SiteJob::new(
+                job,
+                self.cloud.rollouts.named(&job.name).unwrap(),
+                self.cloud.defined.now,
+            )
+        });
+        jobs.collect()
+    }
+
+    fn adopt(&mut self, report: SiteReport) {
+        self.cloud
+            .request(Request::ReportOfSite("hq".to_owned(), Box::new(report)))
+            .unwrap();
+    }
+
+    /// Returns the state in the cloud afterwards.
+    fn exchange(&mut self) -> String {
+        for job in self.fetch("hq") {
+            let reply = self
+                .site
+                .request(Request::FollowCloud(Box::new(job.clone())))
+                .unwrap();
+            if let Some(report) = job.report(reply.executions.first()) {
+                self.adopt(report);
+            }
+        }
+        self.cloud.shown("r")
+    }
+}
+
+#[test]
+fn the_cloud_follows_the_attempts_at_the_site() {
+    let mut spec = firmware("2");
+    spec["retries"] = json!({"failed": 1});
+    let mut pair = Pair::with_rollout(&spec);
+    assert!(pair.fetch("other").is_empty());
+    assert_eq!(pair.exchange(), "queued");
+
+    let update = format!("{}/update", pair.site.offered().as_str().unwrap());
+    pair.site.job(&update, r#"{"status":"FAILED"}"#);
+    pair.exchange();
+    assert_eq!(pair.exchange(), "queued");
+
+    pair.site.job(&update, r#"{"status":"SUCCEEDED"}"#);
+    pair.cloud.fail_over();
+    assert_eq!(pair.exchange(), "in progress");
+    pair.site.report_version("2");
+    assert_eq!(pair.exchange(), "succeeded");
+}
+
+#[test]
+fn urls_lead_to_the_site() {
+    for action in [
+        json!({"firmware": {"artifact": "2", "download_origin": "https://cloud"}}),
+        json!({"job": {"document": {"help": "https://manual", "url": "https://cloud:8444${umbel:artifact:2}"}}}),
+    ] {
+        let mut pair = Pair::with_rollout(&json!({"action": action}));
+        pair.exchange();
+        let job = pair.site.job("$next/get", "");
+        assert_eq!(
+            job["execution"]["jobDocument"]["url"],
+            "https://hq${umbel:artifact:2}"
+        );
+    }
+}
+
+#[test]
+fn an_abort_cancels_only_a_job_that_the_device_has_not_started() {
+    for expected in ["canceled", "in progress"] {
+        let mut pair = Pair::with_rollout(&firmware("2"));
+        pair.exchange();
+        if expected != "canceled" {
+            pair.site.job("start-next", "");
+        }
+        pair.cloud
+            .defined
+            .control(RolloutOperation::Abort(Cancel::Queued))
+            .unwrap();
+        assert_eq!(pair.exchange(), expected);
+        assert_eq!(pair.site.offered().is_null(), expected == "canceled");
+    }
+}
+
+#[test]
+fn a_hotfix_wins_even_if_the_site_learned_of_it_first() {
+    for is_started in [false, true] {
+        let mut pair = Pair::with_rollout(&firmware("2"));
+        pair.cloud.defined.put("hotfix", &superseding("3")).unwrap();
+        pair.mirror("hotfix");
+        pair.exchange();
+        if is_started {
+            pair.site.job("start-next", "");
+        }
+
+        pair.cloud.release("hotfix");
+        if is_started {
+            assert_eq!(pair.exchange(), "in progress");
+            pair.site.install_next("2");
+        } else {
+            assert_eq!(pair.exchange(), "skipped SUPERSEDED");
+        }
+        pair.site.install_next("3");
+    }
+}
+
+#[test]
+fn an_older_site_gets_no_job_and_its_device_is_skipped() {
+    let mut pair = Pair::with_rollout(&firmware("2"));
+    let commands = pair.cloud.request(Request::FetchForSite("hq".to_owned()));
+    assert!(commands.unwrap().executions.is_empty());
+
+    let report = pair.fetch("hq")[0].unsupported("hq");
+    pair.adopt(report);
+    assert_eq!(pair.cloud.shown("r"), "skipped SITE_TOO_OLD");
+}
+
+#[test]
+fn a_device_that_starts_its_job_in_the_cloud_takes_it_from_the_site() {
+    let mut pair = Pair::with_rollout(&firmware("2"));
+    pair.exchange();
+    pair.cloud
+        .job("start-next", r#"{"statusDetails":{"site":"hq"}}"#);
+    assert!(pair.fetch("hq").is_empty());
+}
