@@ -30,8 +30,13 @@ const ACTIONS: [&str; 7] = [
 /// Maximum size of a job document, as in AWS.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 const FIRMWARE_FIELDS: [&str; 3] = ["artifact", "download_origin", "certificate_file"];
-const FIRMWARE_FIELDS_SINCE_0_4: [&str; 4] =
-    ["url_lifetime", "confirm_within", "trust_status", "force"];
+const FIRMWARE_FIELDS_SINCE_0_4: [&str; 5] = [
+    "url_lifetime",
+    "confirm_within",
+    "trust_status",
+    "force",
+    "supersede",
+];
 /// Long enough for a restart and a reconnect.
 const DEFAULT_CONFIRM_WITHIN: Duration = Duration::from_mins(5);
 
@@ -134,16 +139,19 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
     });
     let artifact = catalog.artifact(&name);
     let certificate_file = spec.text("certificate_file")?.unwrap_or_default();
-    let document = artifact
-        .as_ref()
-        .map(|artifact| artifact.job_document(&name, url.as_deref(), certificate_file));
-    Ok(Action::Job {
-        document: Json::Object(apply_merge_patch(
+    let render = |url: Option<&str>| {
+        let document = artifact
+            .as_ref()
+            .map(|artifact| artifact.job_document(&name, url, certificate_file));
+        Json::Object(apply_merge_patch(
             &JsonObject::default(),
             &document.unwrap_or_default(),
         ))
         .to_text()
-        .into(),
+    };
+    let document_without_url = render(None).into();
+    Ok(Action::Job {
+        document: render(url.as_deref()).into(),
         namespace: None,
         firmware: Some(Firmware {
             artifact: name,
@@ -153,6 +161,8 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
                 .unwrap_or(DEFAULT_CONFIRM_WITHIN),
             trusts_status: spec.flag("trust_status")?,
             is_forced: spec.flag("force")?,
+            supersedes: spec.flag("supersede")?,
+            document_without_url,
         }),
     })
 }

@@ -31,6 +31,15 @@ fn reported_version(details: &Details) -> Option<&str> {
 }
 
 impl Execution {
+    /// Whether the device reported success, even if no version confirmed it. Rows of release 0.3
+    /// show that only in their reason.
+    pub(super) fn has_reported_success(&self) -> bool {
+        let reason = self.reason.as_deref().unwrap_or_default();
+        self.status == Status::Succeeded
+            || (reason.starts_with("the device reported success")
+                && reported_version(&self.details).is_none())
+    }
+
     /// Whether the device has reported success, and the version is outstanding.
     pub(super) fn is_confirming(&self) -> bool {
         matches!(self.job_wait(), Some(JobWait::Version | JobWait::Registry))
@@ -169,7 +178,7 @@ impl Batch<'_> {
                 && !self.is_behind_other_update(&job.key)
         });
         for mut job in queued.cloned().collect::<Vec<_>>() {
-            if self.is_installed(&job)? {
+            if self.is_installed(&job)? && !self.is_registry_stale(&job)? {
                 self.succeed_unreported(&mut job)?;
             }
         }

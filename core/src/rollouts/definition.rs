@@ -92,9 +92,23 @@ pub struct Firmware {
     pub trusts_status: bool,
     /// The job ignores the device's version and its other firmware jobs.
     pub is_forced: bool,
+    /// The job replaces the older firmware jobs that its device has not started.
+    pub supersedes: bool,
+    /// For a started job while no node can sign a URL.
+    pub document_without_url: Box<str>,
 }
 
 impl Firmware {
+    pub(super) fn is_below(&self, version: Option<&str>) -> bool {
+        let both = self.version.as_deref().zip(version);
+        both.is_some_and(|(own, other)| version_order::compare(own, other).is_lt())
+    }
+
+    /// Whether a device that already runs this version must not install the older rollout's.
+    pub(super) fn reverts(&self, older: &Self) -> bool {
+        self.supersedes || self.is_below(older.version.as_deref())
+    }
+
     pub(super) fn has_version(&self, version: Option<&str>) -> bool {
         let both = self.version.as_deref().zip(version);
         both.is_some_and(|(own, other)| version_order::is_same(own, other))
