@@ -33,6 +33,7 @@ mod certificates;
 pub mod changes;
 mod config;
 mod configurations;
+mod contracts;
 mod controllers;
 mod device;
 mod events;

@@ -16,6 +16,7 @@ pub mod certificates;
 pub mod changes;
 pub mod cluster;
 pub mod configurations;
+pub mod contracts;
 pub mod controllers;
 pub mod device;
 pub mod escalation;

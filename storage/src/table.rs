@@ -59,10 +59,12 @@ pub enum Table {
     Latest = 26,
     /// The change log: key = kind of row, then an offset or a name (see [`crate::change_log`]). Since 0.4.
     Change = 27,
+    /// The recent changes of a shadow's `desired`: key as in [`Self::Shadow`]. Since 0.4.
+    ShadowHistory = 28,
 }
 
 impl Table {
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 26] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -88,6 +90,7 @@ impl Table {
         Self::Kv,
         Self::Latest,
         Self::Change,
+        Self::ShadowHistory,
     ];
 
     /// The table of a number on disk.

@@ -1,4 +1,4 @@
-//! Metrics of the change log.
+//! Metrics of the change log and of shadow contracts.
 
 use metrics::{Counter, counter, describe_counter, describe_gauge};
 
@@ -7,8 +7,13 @@ pub(super) const SIZE: &str = "umbel_changes_size_bytes";
 pub(super) const TRIMMED: &str = "umbel_changes_trimmed_total";
 pub(super) const UNDELIVERED: &str = "umbel_changes_undelivered_total";
 pub(super) const REJECTED_CURSORS: &str = "umbel_changes_rejected_cursors_total";
+pub(crate) const CONTRACT_VIOLATIONS: &str = "umbel_shadow_contract_violations_total";
 
 pub(crate) fn describe() {
+    describe_counter!(
+        CONTRACT_VIOLATIONS,
+        "Shadow updates that violated the contract of their device type, by outcome: rejected or warned"
+    );
     describe_counter!(WRITTEN, "Bytes committed to the change log");
     describe_gauge!(
         SIZE,

@@ -6,6 +6,9 @@
 
 mod client;
 mod delivery;
+#[cfg(test)]
+mod delivery_tests;
+pub(crate) mod history;
 pub(crate) mod metrics;
 mod owner;
 mod retention;
@@ -28,7 +31,7 @@ pub use self::{
 pub struct ChangeLogConfig {
     pub is_enabled: bool,
     pub keep: Duration,
-    /// Limit for all shards together. Each gets an equal share.
+    /// Limit for all shards together.
     pub bytes_max: u64,
 }
 

@@ -3,13 +3,13 @@
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    changes::{ChangeRecord, Position, ReadScope, RecordId},
+    changes::{ChangeRecord, Position, ReadScope, RecordId, history::History},
     ids::{ClientId, NodeId, ShardId},
     shadow::{ShadowKind, StoredShadow},
 };
 use umbel_storage::spawn_blocking;
 
-use super::{Start, owner};
+use super::{Start, history, owner};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -22,6 +22,7 @@ requests! {
         Positions(GetPositions) since V0_4,
         Read(ReadChanges) since V0_4,
         Export(ExportShadows) since V0_4,
+        History(GetHistory) since V0_4,
     }
 }
 
@@ -31,6 +32,7 @@ responses! {
         Positions(ByShard<Position>),
         Pages(ByShard<ShardPage>),
         Shadows(ExportPage),
+        History(History),
     }
 }
 
@@ -137,5 +139,27 @@ impl Rpc for ExportShadows {
         let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
         let page = spawn_blocking(move || owner::export(&shard, self)).await;
         page.map_err(|_cancelled| Refused::Stopping)?
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetHistory {
+    pub(super) client: ClientId,
+    pub(super) kind: ShadowKind,
+}
+
+impl Rpc for GetHistory {
+    type Reply = History;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.client.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard(&self.client);
+        let term = shard.owned_term()?;
+        let stored = history::get(shard.rows(), &self.client, &self.kind)?;
+        shard.ensure_owned(term)?;
+        Ok(stored.unwrap_or_default())
     }
 }

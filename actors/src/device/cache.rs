@@ -23,6 +23,9 @@ pub(crate) struct DeviceCache {
     pub(super) shadows: BTreeMap<ShadowKind, Shadow>,
     /// `None` until a request creates a named shadow.
     pub(super) named: Option<NamedShadows>,
+    /// A shadow whose history waits for no report. A value that oscillates around its desired value
+    /// then causes no reads.
+    pub(super) settled_history: Option<ShadowKind>,
 }
 
 #[derive(Default)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tracing::debug;
 use umbel_core::{
     changes::Author,
-    device::{self, Change, DeviceRecord, Effect, Input, Link, RecordChange, Reply},
+    device::{self, Change, DeviceRecord, Effect, Input, Link, RecordChange, Reply, Rules},
     ids::{SessionEpoch, Term},
     message::Message,
     shadow::{self, Shadow, ShadowKind},
@@ -275,6 +275,7 @@ impl CommandContext<'_> {
     ) -> CommandResult {
         let common = &self.shard.common;
         common.meters.repeats.increment(1);
+        let mut is_logged = false;
         let (answer, messages) = match (outcome, work) {
             (Outcome::Opened(opened), Work::Input(_)) => {
                 let session = hot.record().and_then(|record| record.session.as_ref());
@@ -293,9 +294,10 @@ impl CommandContext<'_> {
             (Outcome::Shadow { version, at }, Work::Shadow(request)) => {
                 let device = self.slot.id().as_device().ok_or(Refused::Unknown)?;
                 let current = hot.load_shadow(self.shard, self.slot, &request.shadow)?;
-                let limits = &common.config.rules.shadow;
+                let limits = &self.shard.shadow_limits(self.slot.id(), &request.shadow)?;
                 let again =
                     shadow::handle_retry(&device, &current, &request, (version, at), limits);
+                is_logged = self.shard.has_logged(self.term, self.slot.id(), at)?;
                 (Reply::Shadow(again.reply), again.messages)
             },
             (
@@ -315,7 +317,7 @@ impl CommandContext<'_> {
         if !self.shard.applied.is_published(id) {
             let mut telling = PendingPublishes::default();
             for mut message in messages {
-                if self.shard.logs_changes(self.term)? {
+                if is_logged {
                     // The record of the first attempt already has the message.
                     self.divert_to_log(&mut message);
                 }
@@ -329,10 +331,15 @@ impl CommandContext<'_> {
 
     /// Runs the state machine. Gateways retry disconnects, so a duplicate republishes only what a
     /// previous owner may have missed.
-    fn run_machine(&self, input: Input, record: Option<&DeviceRecord>, now: Timestamp) -> Change {
+    pub(super) fn run_machine(
+        &self,
+        input: Input,
+        record: Option<&DeviceRecord>,
+        rules: &Rules,
+        now: Timestamp,
+    ) -> Change {
         let is_end = matches!(input, Input::Disconnect(_));
-        let rules = self.shard.common.rules_for(&input);
-        let mut change = device::handle(self.slot.id(), record, input, now, &rules);
+        let mut change = device::handle(self.slot.id(), record, input, now, rules);
         if Bug::ReusedEpoch.is_planted()
             && is_end
             && let RecordChange::Put(record) = &mut change.record
@@ -369,11 +376,10 @@ impl CommandContext<'_> {
         };
         // Will confirmations have their own retry.
         let is_asked = !matches!(input, Input::WillPublished { .. });
-        let author = Author::of(&input, self.slot.id(), hot.record(), self.caller);
-        let mut change = self.run_machine(input, hot.record(), now);
-        let logged = self.change_records(hot.record(), &mut change, &author)?;
-        let effects = change.effects;
-        let mut next = Some((change.record, change.shadow));
+        let mut decision = self.decision(input, hot, now)?;
+        let logged = &decision.records;
+        let effects = decision.change.effects;
+        let mut next = Some((decision.change.record, decision.change.shadow));
 
         let is_commit = |effect: &Effect| matches!(effect, Effect::Persist(_));
         if !effects.iter().any(is_commit) {
@@ -399,11 +405,12 @@ impl CommandContext<'_> {
                     let mut writes = records::writes(self.slot.id(), writes, oldest)?;
                     // Insert at the front, because the last write is used to detect the commit.
                     writes.splice(..0, purge);
+                    writes.splice(..0, decision.history.take().map(|write| *write));
                     writes.splice(..0, self.sync_writes(hot.record(), next.as_ref(), now)?);
                     let is_remembered = remembered.is_some();
                     writes.extend(remembered.take());
                     crash::point("actor.persist.before");
-                    let append = self.persist_logged(writes, &logged, is_asked).await?;
+                    let append = self.persist_logged(writes, logged, is_asked).await?;
                     crash::point("actor.persist.after");
                     if let Some(memo) = memo.filter(|_| is_remembered) {
                         self.shard.applied.insert(memo.id, common.clock.tick());

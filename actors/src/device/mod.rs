@@ -13,6 +13,7 @@ mod change_records;
 mod commit;
 mod conflict;
 mod decide;
+mod decision;
 mod heartbeat_timeout;
 pub(crate) mod one_shot;
 pub(crate) mod publish;

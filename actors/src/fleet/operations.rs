@@ -120,7 +120,8 @@ impl LocalFleet {
         let term = shard.term_for(&client)?;
         let current = shard.rows().shadow(&client, &request.shadow)?;
         let (common, now) = (&self.common, self.common.clock.wall());
-        let read = shadow::handle(device, &current, request, now, &common.config.rules.shadow);
+        let limits = shard.shadow_limits(&client, &request.shadow)?;
+        let read = shadow::handle(device, &current, request, now, &limits);
         shard.ensure_term_for(&client, term)?;
         metrics::count_shadow(request.verb, &read.reply);
         let mut telling = PendingPublishes::default();

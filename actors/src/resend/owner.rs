@@ -39,8 +39,9 @@ impl LocalFleet {
 
         for kind in kinds {
             let current = shard.rows().shadow(&client, &kind)?;
+            let limits = shard.shadow_limits(&client, &kind)?;
             shard.ensure_term(term)?;
-            if let Some(delta) = self.delta_message(device, kind, &current) {
+            if let Some(delta) = self.delta_message(device, kind, &current, &limits) {
                 self.common.outbox.resend(delta);
             }
             consume_budget().await;
@@ -53,6 +54,7 @@ impl LocalFleet {
         device: &DeviceId,
         kind: ShadowKind,
         current: &Shadow,
+        limits: &shadow::Limits,
     ) -> Option<Message> {
         let now = self.common.clock.wall();
         let get = Request {
@@ -61,13 +63,12 @@ impl LocalFleet {
             payload: Bytes::new(),
             origin: Origin::Http,
         };
-        let limits = &self.common.config.rules.shadow;
         let Reply::Accepted(document) = shadow::handle(device, current, &get, now, limits).reply
         else {
             return None;
         };
 
-        let payload = shadow::pending_delta(&document)?;
+        let payload = shadow::pending_delta(&document, limits.omits_metadata)?;
         let topic = ShadowTopic {
             device: device.clone(),
             shadow: get.shadow,

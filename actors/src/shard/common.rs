@@ -15,6 +15,7 @@ use ractor::ActorId;
 use tokio::sync::{Notify, watch};
 use umbel_core::{
     cluster::Release,
+    contracts::Contracts,
     device::{Input, Rules},
     overload::Cause,
     profiles::Profiles,
@@ -83,7 +84,8 @@ pub(crate) struct Common {
     pub(crate) moves: watch::Sender<u64>,
     pub(crate) feed: Arc<Feed>,
     pub(crate) change_consumers: OnceLock<Arc<dyn Consumers>>,
-    /// Signaled when the change log of a shard exceeds its size.
+    pub(crate) expects_change_consumers: AtomicBool,
+    /// Signaled when the change log may have exceeded its size.
     pub(crate) change_log_full: Notify,
     pub(crate) meters: Meters,
     pub(crate) census: PresenceTotals,
@@ -96,6 +98,7 @@ pub(crate) struct Common {
     /// Limits the number of devices with a retained heartbeat payload.
     pub(crate) last_words: Arc<PermitPool>,
     pub(crate) streams: Streams,
+    pub(crate) contracts: ArcSwap<Contracts>,
     pub(crate) profiles: ArcSwap<Profiles>,
     /// Unset if the fleet stores no history.
     pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
@@ -117,6 +120,7 @@ impl Common {
         Arc::new(Self {
             feed: Arc::new(Feed::new(config.feed_capacity, clock.wall())),
             change_consumers: OnceLock::new(),
+            expects_change_consumers: AtomicBool::new(false),
             change_log_full: Notify::new(),
             meters: Meters::new(),
             census: PresenceTotals::default(),
@@ -129,6 +133,7 @@ impl Common {
             awake: PermitPool::new(config.awake_max),
             last_words: PermitPool::new(config.last_words_max),
             streams: Streams::new(),
+            contracts: ArcSwap::default(),
             profiles: ArcSwap::default(),
             history: OnceLock::new(),
             gateways: OnceLock::new(),

@@ -80,6 +80,7 @@ async fn only_shadow_tombstones_are_deleted_after_two_days() {
         rows(&world, Table::Shadow) == 100
     })
     .await;
+    assert_eq!(rows(&world, Table::ShadowHistory), 100);
     assert!(world.outbox.take().is_empty(), "nothing is published");
     for number in 0..100 {
         let id = device(&format!("d{number}"));

@@ -9,6 +9,7 @@ mod recovery;
 mod registry;
 pub(crate) mod router;
 mod sessions;
+mod shadow_history;
 mod shadows;
 mod sorted;
 mod unknown_outcome;

@@ -28,6 +28,11 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
     // Release 0.3 would ignore such a policy, including its `Deny` statements.
     if spec.contains(SUBJECT_VARIABLE) {
         Some(SUBJECT_VARIABLE)
+    } else if kind == Kind::Type {
+        crate::json::members(spec)
+            .ok()?
+            .get("shadows")
+            .map(|_| "shadows")
     } else if kind == Kind::Rule {
         crate::rules::needs_0_4(spec)
     } else if kind == Kind::Authorizer {
@@ -105,6 +110,18 @@ mod tests {
             verb,
             conditions: Conditions::default(),
             by: "test".to_owned(),
+        }
+    }
+
+    #[test]
+    fn shadow_contracts_are_rejected_until_every_node_runs_0_4() {
+        for (spec, is_new) in [
+            (r#"{"shadows":{}}"#, true),
+            (r#"{"tags":{"shadows":"a"}}"#, false),
+        ] {
+            let change = change(Kind::Type, Verb::Merge(spec.to_owned()));
+            assert_eq!(change.check_release(Release::V0_3).is_err(), is_new);
+            assert!(change.check_release(Release::V0_4).is_ok());
         }
     }
 

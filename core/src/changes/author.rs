@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     device::{DeviceRecord, DisconnectReason, Input, Kind},
-    ids::ClientId,
+    ids::{ClientId, DeviceId},
     shadow::Origin,
 };
 
@@ -90,6 +90,16 @@ impl Author {
             | Input::Failed { .. } => None,
         };
         author.unwrap_or_else(|| Self::new(AuthorKind::System, "umbel"))
+    }
+
+    /// Whether a shadow request carries the device's own state. A rule may have converted it, and an
+    /// import copies it from AWS.
+    pub fn reports_for(&self, device: &DeviceId, origin: &Origin) -> bool {
+        if let Origin::Rule { cause, .. } = origin {
+            return cause.origin.as_ref().map(ClientId::as_str) == Some(device.as_str());
+        }
+        *origin == Origin::Import
+            || (self.kind == AuthorKind::Device && *self.name == *device.as_str())
     }
 
     fn client(client: &ClientId, kind: Kind) -> Self {

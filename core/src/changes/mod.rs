@@ -2,6 +2,7 @@
 
 mod author;
 mod cursor;
+pub mod history;
 mod record;
 mod visibility;
 

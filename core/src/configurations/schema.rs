@@ -1,5 +1,5 @@
-//! The subset of JSON Schema that validates configurations. Unsupported keywords are rejected, so
-//! that users do not rely on them.
+//! The subset of JSON Schema that validates configurations and shadows. Unsupported keywords are
+//! rejected, so that users do not rely on them.
 
 use crate::{
     json::{self, Json, JsonObject, Number, escape_token},
@@ -113,6 +113,20 @@ fn is_type(word: &Json) -> bool {
 
 /// Validates a value against a schema. A null field is a removal and counts as missing.
 pub(crate) fn validate(schema: &Json, value: &Json, at: &str) -> Result<(), SchemaError> {
+    validate_change(schema, None, value, at)
+}
+
+/// Validates only the parts of `value` that are new or differ from `before`, so that old data blocks
+/// no update. A removal is always valid: `required` applies only to a new object.
+pub(crate) fn validate_change(
+    schema: &Json,
+    before: Option<&Json>,
+    value: &Json,
+    at: &str,
+) -> Result<(), SchemaError> {
+    if sets_nothing(before, value) {
+        return Ok(());
+    }
     let schema = match schema {
         Json::Bool(false) => return fail(at, "the schema allows no value here"),
         Json::Object(schema) => schema,
@@ -142,7 +156,9 @@ pub(crate) fn validate(schema: &Json, value: &Json, at: &str) -> Result<(), Sche
         return fail(at, format!("must be {}", display_value(only)));
     }
     match value {
-        Json::Object(members) => validate_fields(schema, members, at),
+        Json::Object(members) => {
+            validate_fields(schema, before.and_then(Json::as_object), members, at)
+        },
         Json::Array(items) => validate_items(schema, items, at),
         Json::Text(text) => {
             validate_length(schema, ["minLength", "maxLength"], text.chars().count())
@@ -153,11 +169,25 @@ pub(crate) fn validate(schema: &Json, value: &Json, at: &str) -> Result<(), Sche
     }
 }
 
-fn validate_fields(schema: &JsonObject, members: &JsonObject, at: &str) -> Result<(), SchemaError> {
+fn sets_nothing(before: Option<&Json>, value: &Json) -> bool {
+    match (before, value) {
+        (Some(Json::Object(before)), Json::Object(fields)) => fields
+            .iter()
+            .all(|(name, value)| sets_nothing(before.get(name), value)),
+        (before, value) => before == Some(value),
+    }
+}
+
+fn validate_fields(
+    schema: &JsonObject,
+    before: Option<&JsonObject>,
+    members: &JsonObject,
+    at: &str,
+) -> Result<(), SchemaError> {
     let required = schema.get("required").map_or(&[][..], Json::one_or_more);
     let is_there = |name: &str| !matches!(members.get(name), None | Some(Json::Null));
     let mut required = required.iter().filter_map(Json::as_str);
-    if let Some(missing) = required.find(|name| !is_there(name)) {
+    if let Some(missing) = required.find(|name| before.is_none() && !is_there(name)) {
         return fail(
             at,
             format!("`{}` is missing", json::truncate_for_display(missing)),
@@ -166,12 +196,13 @@ fn validate_fields(schema: &JsonObject, members: &JsonObject, at: &str) -> Resul
     let described = schema.get("properties").and_then(Json::as_object);
     for (name, value) in members.iter().filter(|(_, value)| **value != Json::Null) {
         let at = format!("{at}/{}", escape_token(name));
+        let before = before.and_then(|before| before.get(name));
         let own = described.and_then(|described| described.get(name));
         match own.or_else(|| schema.get("additionalProperties")) {
-            Some(Json::Bool(false)) if own.is_none() => {
+            Some(Json::Bool(false)) if own.is_none() && !sets_nothing(before, value) => {
                 return fail(&at, "the schema does not allow this field");
             },
-            Some(schema) => validate(schema, value, &at)?,
+            Some(schema) => validate_change(schema, before, value, &at)?,
             None => {},
         }
     }

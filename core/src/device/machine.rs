@@ -7,7 +7,7 @@ use super::{
     Timer, announcement, config_failure, expiry, heartbeat, mirror, registry,
 };
 use crate::{
-    ids::{ClientId, SessionEpoch},
+    ids::{ClientId, DeviceId, SessionEpoch},
     message::Message,
     shadow::{self, Origin, Shadow, ShadowError},
     time::Timestamp,
@@ -172,13 +172,7 @@ impl<'a> InputContext<'a> {
         let limits = &self.rules.shadow;
         if self.rules.things_must_exist && !is_thing {
             let error = ShadowError::thing_not_found();
-            let (reply, message) = shadow::reject(&device, request, error, self.now);
-            let mut effects = vec![Effect::Reply(Reply::Shadow(reply))];
-            effects.extend(message.map(Effect::Publish));
-            return Change {
-                effects,
-                ..Change::default()
-            };
+            return Change::shadow_rejection(&device, request, error, self.now);
         }
         let outcome = shadow::handle(&device, current, request, self.now, limits);
         self.shadow_change(request.shadow.clone(), current, outcome)
@@ -220,6 +214,20 @@ impl<'a> InputContext<'a> {
             shadow: adopt,
             effects,
         }
+    }
+}
+
+impl Change {
+    pub(crate) fn shadow_rejection(
+        device: &DeviceId,
+        request: &shadow::Request,
+        error: ShadowError,
+        now: Timestamp,
+    ) -> Self {
+        let (reply, message) = shadow::reject(device, request, error, now);
+        let mut change = reply_only(Reply::Shadow(reply));
+        change.effects.extend(message.map(Effect::Publish));
+        change
     }
 }
 

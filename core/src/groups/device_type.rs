@@ -1,7 +1,10 @@
 //! Device type resources. A device may also have a type that is not defined here.
 
 use super::spec::check_description_and_tags;
-use crate::resource::{InvalidField, Resource, Spec};
+use crate::{
+    contracts,
+    resource::{InvalidField, Resource, Spec},
+};
 
 /// Maximum number of searchable attributes, as in AWS.
 const SEARCHABLE_MAX: usize = 3;
@@ -20,11 +23,12 @@ impl DeviceType {
 }
 
 pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
-    read(spec).map(drop)
+    read(spec)?;
+    contracts::spec::read(spec).map(drop)
 }
 
 fn read(spec: &Spec<'_>) -> Result<DeviceType, InvalidField> {
-    spec.deny_unknown_fields(&["description", "searchable", "deprecated", "tags"])?;
+    spec.deny_unknown_fields(&["description", "searchable", "deprecated", "tags", "shadows"])?;
     check_description_and_tags(spec)?;
     spec.names("searchable", SEARCHABLE_MAX)?;
     Ok(DeviceType {

@@ -13,7 +13,7 @@ use super::{
     tree::Object,
 };
 use crate::{
-    json::{self, Json},
+    json::{self, Json, JsonObject},
     time::Timestamp,
 };
 
@@ -46,6 +46,11 @@ impl Section {
     /// The values with their timestamps.
     pub fn tree(&self) -> &Object {
         &self.tree
+    }
+
+    /// The values without their timestamps.
+    pub fn values(&self) -> JsonObject {
+        json::members(&self.json).unwrap_or_default()
     }
 
     /// The values as JSON without whitespace.
@@ -122,6 +127,14 @@ impl Shadow {
     /// The document, if the shadow exists.
     pub fn document(&self) -> Option<&Document> {
         self.document.as_ref()
+    }
+
+    pub fn desired(&self) -> Option<&Section> {
+        self.document()?.desired.as_ref()
+    }
+
+    pub fn reported(&self) -> Option<&Section> {
+        self.document()?.reported.as_ref()
     }
 
     /// Whether there is a document.

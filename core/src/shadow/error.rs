@@ -68,6 +68,21 @@ impl ShadowError {
         Self::new(400, "State contains a null value inside an array")
     }
 
+    /// `pointer` locates the field inside `desired`.
+    pub fn violates_schema(pointer: &str, detail: &str) -> Self {
+        Self::new(
+            400,
+            format!("/desired{pointer} violates the schema of the device type: {detail}"),
+        )
+    }
+
+    pub fn reported_is_reserved() -> Self {
+        Self::new(
+            403,
+            "Only the device may change `reported`, because its type sets `reported_by: device`",
+        )
+    }
+
     /// The caller is not authenticated.
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized")

@@ -37,7 +37,7 @@ pub use tree::{Node, Object, Scalar};
 
 pub(crate) use service::replace_shadow;
 
-/// Size limits of a shadow.
+/// Size limits of a shadow and its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum combined size of desired and reported after the merge, excluding whitespace.
@@ -46,6 +46,8 @@ pub struct Limits {
     pub depth: usize,
     /// Limits for parsing a request body.
     pub json: JsonLimits,
+    /// MQTT messages have no `metadata`. Set for each request, from the contract of the device type.
+    pub omits_metadata: bool,
 }
 
 impl Default for Limits {
@@ -55,6 +57,7 @@ impl Default for Limits {
         Self {
             document_bytes: 8 * 1024,
             depth: 8,
+            omits_metadata: false,
             json: JsonLimits {
                 wide_numbers: true,
                 repeated_keys: true,

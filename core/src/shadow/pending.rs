@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::json::{self, Json, JsonLimits, JsonObject, write_value};
 
 /// Builds the payload of `update/delta` from the response to a get. `None` if the shadow has no delta.
-pub fn pending_delta(got: &[u8]) -> Option<Bytes> {
+pub fn pending_delta(got: &[u8], omits_metadata: bool) -> Option<Bytes> {
     // The service wrote this document, within its own limits.
     let limits = JsonLimits {
         bytes: usize::MAX,
@@ -18,12 +18,14 @@ pub fn pending_delta(got: &[u8]) -> Option<Bytes> {
     let got = got.as_object()?;
     let delta = got.get("state")?.as_object()?.get("delta")?;
     let times = got.get("metadata")?.as_object()?.get("desired")?;
-    let payload = JsonObject::from_iter([
+    let mut payload = JsonObject::from_iter([
         ("version".into(), got.get("version")?.clone()),
         ("timestamp".into(), got.get("timestamp")?.clone()),
         ("state".into(), delta.clone()),
-        ("metadata".into(), filter_metadata(times, delta)),
     ]);
+    if !omits_metadata {
+        payload.insert("metadata", filter_metadata(times, delta));
+    }
     let mut text = String::new();
     write_value(&mut text, &Json::Object(payload));
     Some(text.into())

@@ -117,10 +117,13 @@ pub(super) fn encode_get_accepted(
     document: &Document,
     now: Timestamp,
     token: Option<&str>,
+    has_metadata: bool,
 ) -> Bytes {
     let mut body = BodyWriter::with_capacity(estimate_size(document));
     body.state(document, document.delta().as_ref());
-    body.metadata(document);
+    if has_metadata {
+        body.metadata(document);
+    }
     body.number("version", shadow.version());
     body.number("timestamp", now.seconds());
     body.finish(token)
@@ -132,17 +135,22 @@ pub(super) fn encode_update_accepted(
     version: u64,
     now: Timestamp,
     token: Option<&str>,
+    has_metadata: bool,
 ) -> Bytes {
     let mut body = BodyWriter::with_capacity(1024);
     let at = now.seconds();
     match update.state() {
         None => {
             body.key("state").push_str("null");
-            write_timestamp(body.key("metadata"), at);
+            if has_metadata {
+                write_timestamp(body.key("metadata"), at);
+            }
         },
         Some(state) => {
             write_fields(body.key("state"), state.iter(), write_value);
-            write_patch_metadata(body.key("metadata"), state, at);
+            if has_metadata {
+                write_patch_metadata(body.key("metadata"), state, at);
+            }
         },
     }
     body.number("version", version);
@@ -173,12 +181,15 @@ pub(super) fn encode_delta(
     version: u64,
     now: Timestamp,
     token: Option<&str>,
+    has_metadata: bool,
 ) -> Bytes {
     let mut body = BodyWriter::with_capacity(1024);
     body.number("version", version);
     body.number("timestamp", now.seconds());
     delta.write_state(body.key("state"));
-    delta.write_metadata(body.key("metadata"));
+    if has_metadata {
+        delta.write_metadata(body.key("metadata"));
+    }
     body.finish(token)
 }
 
@@ -188,6 +199,7 @@ pub(super) fn encode_documents(
     current: &Shadow,
     now: Timestamp,
     token: Option<&str>,
+    has_metadata: bool,
 ) -> Bytes {
     let bytes = [previous, current]
         .into_iter()
@@ -202,7 +214,9 @@ pub(super) fn encode_documents(
         };
         body.object(name, |body| {
             body.state(document, None);
-            body.metadata(document);
+            if has_metadata {
+                body.metadata(document);
+            }
             body.number("version", shadow.version());
         });
     }

@@ -38,6 +38,9 @@ pub enum Origin {
         client: Option<ClientId>,
         cause: Arc<Cause>,
     },
+    /// An update over HTTP that replaces `desired` with the state of an earlier version. The owner
+    /// computes the patch, so that concurrent reports cause no conflict. Since 0.4.
+    Revert { version: u64 },
 }
 
 impl Origin {
@@ -51,8 +54,15 @@ impl Origin {
         match self {
             Self::Mqtt { client } | Self::Connection { client, .. } => Some(client),
             Self::Rule { client, .. } => client.as_ref(),
-            Self::Http | Self::Import => None,
+            Self::Http | Self::Import | Self::Revert { .. } => None,
         }
+    }
+
+    pub const fn restored_version(&self) -> Option<u64> {
+        let Self::Revert { version } = self else {
+            return None;
+        };
+        Some(*version)
     }
 
     /// Converts to an origin that release 0.3 can read.
@@ -100,6 +110,16 @@ impl Update {
         Self {
             version: None,
             state: Some(state),
+        }
+    }
+
+    /// Converts `desired` from a whole state to the patch that leads there from `current`.
+    pub(super) fn replace_desired(&mut self, current: &JsonObject) {
+        if let Some(state) = &mut self.state
+            && let Some(Json::Object(wanted)) = state.get("desired")
+        {
+            let patch = json::difference(current, wanted);
+            state.insert("desired", Json::Object(patch));
         }
     }
 

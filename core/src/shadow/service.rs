@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     Limits,
-    document::Shadow,
+    document::{Section, Shadow},
     error::ShadowError,
     reply::{self, Reply},
     request::{
@@ -185,7 +185,13 @@ impl RequestContext<'_> {
         let Some(document) = self.current.document() else {
             return self.not_found(token.as_deref());
         };
-        let body = reply::encode_get_accepted(self.current, document, self.now, token.as_deref());
+        let body = reply::encode_get_accepted(
+            self.current,
+            document,
+            self.now,
+            token.as_deref(),
+            self.replies_with_metadata(),
+        );
         // The response to an HTTP get is not published.
         let messages = if self.request.origin.is_mqtt() {
             vec![self.message(Operation::GetAccepted, &body)]
@@ -202,7 +208,16 @@ impl RequestContext<'_> {
     fn update(self) -> Outcome {
         let (token, update) = parse_update(&self.request.payload, self.limits);
         let token = token.as_deref();
-        let decided = update.and_then(|update| {
+        let decided = update.and_then(|mut update| {
+            if self.request.origin.restored_version().is_some() {
+                update.replace_desired(
+                    &self
+                        .current
+                        .desired()
+                        .map(Section::values)
+                        .unwrap_or_default(),
+                );
+            }
             let next = self.current.updated(&update, self.now, self.limits)?;
             Ok((update, next))
         });
@@ -229,18 +244,25 @@ impl RequestContext<'_> {
 
     fn updated(self, update: &Update, next: Shadow, token: Option<&str>) -> Outcome {
         let version = next.version();
-        let accepted = reply::encode_update_accepted(update, version, self.now, token);
-        let documents = reply::encode_documents(self.current, &next, self.now, token);
+        let (reply, accepted) = self.accepted(update, version, token);
+        let documents = reply::encode_documents(
+            self.current,
+            &next,
+            self.now,
+            token,
+            self.publishes_metadata(),
+        );
         let mut messages = Vec::with_capacity(3);
         if let Some(delta) = next.document().and_then(super::Document::delta) {
-            let body = reply::encode_delta(&delta, version, self.now, token);
+            let body =
+                reply::encode_delta(&delta, version, self.now, token, self.publishes_metadata());
             messages.push(self.message(Operation::UpdateDelta, &body));
         }
         messages.push(self.message(Operation::UpdateDocuments, &documents));
-        messages.push(self.message(Operation::UpdateAccepted, &accepted));
+        messages.push(accepted);
         Outcome {
             next: Some(next),
-            reply: Reply::Accepted(accepted),
+            reply,
             messages,
         }
     }
@@ -273,21 +295,32 @@ impl RequestContext<'_> {
             Ok(update) => update,
             Err(error) => return self.rejected(error, token),
         };
-        let accepted = reply::encode_update_accepted(&update, version, self.now, token);
+        let (reply, accepted) = self.accepted(&update, version, token);
         let mut messages = Vec::with_capacity(3);
         if let Some(document) = self.current.document() {
             if let Some(delta) = document.delta() {
-                let body = reply::encode_delta(&delta, self.current.version(), self.now, token);
+                let body = reply::encode_delta(
+                    &delta,
+                    self.current.version(),
+                    self.now,
+                    token,
+                    self.publishes_metadata(),
+                );
                 messages.push(self.message(Operation::UpdateDelta, &body));
             }
-            let documents =
-                reply::encode_documents(&Shadow::default(), self.current, self.now, token);
+            let documents = reply::encode_documents(
+                &Shadow::default(),
+                self.current,
+                self.now,
+                token,
+                self.publishes_metadata(),
+            );
             messages.push(self.message(Operation::UpdateDocuments, &documents));
         }
-        messages.push(self.message(Operation::UpdateAccepted, &accepted));
+        messages.push(accepted);
         Outcome {
             next: None,
-            reply: Reply::Accepted(accepted),
+            reply,
             messages,
         }
     }
@@ -300,6 +333,27 @@ impl RequestContext<'_> {
             messages: vec![self.message(Operation::DeleteAccepted, &body)],
             reply: Reply::Accepted(body),
         }
+    }
+
+    /// Builds the response to an update, for the caller and for the `accepted` topic.
+    fn accepted(self, update: &Update, version: u64, token: Option<&str>) -> (Reply, Message) {
+        let encode = |has_metadata| {
+            reply::encode_update_accepted(update, version, self.now, token, has_metadata)
+        };
+        let mut body = encode(self.publishes_metadata());
+        let message = self.message(Operation::UpdateAccepted, &body);
+        if self.replies_with_metadata() != self.publishes_metadata() {
+            body = encode(true);
+        }
+        (Reply::Accepted(body), message)
+    }
+
+    fn publishes_metadata(self) -> bool {
+        !self.limits.omits_metadata
+    }
+
+    fn replies_with_metadata(self) -> bool {
+        self.publishes_metadata() || !self.request.origin.is_mqtt()
     }
 
     fn not_found(self, token: Option<&str>) -> Outcome {

@@ -1,4 +1,4 @@
-//! Connects the configurations in the catalog to the devices of this node.
+//! Connects the configurations and shadow contracts in the catalog to the devices of this node.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    catalog::{Catalog, Change, ChangeError, Decision, InvalidField, decide},
+    catalog::{Catalog, Change, ChangeError, Decision, InvalidField, Kind, decide},
     configurations::{ConfigDelivery, ConfigPlan, resources},
     time::Timestamp,
 };
@@ -21,6 +21,7 @@ pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3
         let (catalog, fleet) = (Arc::clone(catalog), fleet.clone());
         move || {
             fleet.adopt_configurations(|| catalog.read(resources));
+            load_contracts(&catalog, &fleet);
             Next::Scheduled
         }
     };
@@ -31,6 +32,11 @@ pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3
         fleet.spawn_configuration_delivery(),
         fleet.spawn_reindex(),
     ]
+}
+
+/// Call this before the fleet serves requests, so that no shadow update escapes its schema.
+pub fn load_contracts(catalog: &CatalogStore, fleet: &LocalFleet) {
+    fleet.adopt_contracts(|| catalog.read(|catalog| catalog.snapshot(Kind::Type)));
 }
 
 /// Checks that a changed configuration is still deliverable when merged with all others.

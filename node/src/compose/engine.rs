@@ -72,6 +72,8 @@ impl Engine {
         let sinks =
             SinkRunner::start(&settings::sinks(config), known, &broker, clock, cache()).await;
         router.attach_sinks(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);
+        umbel_services::configurations::load_contracts(&cluster.catalog, router.local());
+        router.local().expect_change_consumers();
         let handler = core.serve().await;
         cluster.fleet_handler = handler.map_err(|panic| StartError::Open(panic.to_string()))?;
         cluster.start_drainer(config, disk, &broker);

@@ -41,6 +41,7 @@ pub mod profiles;
 pub mod provisioning;
 mod rollouts;
 mod rules;
+mod shadow_history;
 mod shadows;
 mod show;
 mod sinks;

@@ -11,6 +11,7 @@ use super::{
     download::copy_out,
     failure::CommandError,
     list,
+    shadow_history::{self, RevertArgs, ShadowArgs},
     show::{Style, cell, items, pretty_document, text},
     stderr_output, stdout_output,
     table::{Cell, columns, pairs},
@@ -42,6 +43,11 @@ pub enum ShadowCommand {
         #[arg(default_value = "$classic")]
         name: String,
     },
+    /// Show who changed the desired state, and when the device followed.
+    History(ShadowArgs),
+    /// Restore an earlier desired state as a new version.
+    #[command(alias = "undo")]
+    Revert(RevertArgs),
     /// Merge an update into a shadow.
     #[command(alias = "edit", group = clap::ArgGroup::new("sections").required(true).multiple(true))]
     Set {
@@ -76,6 +82,8 @@ pub(super) async fn run(
             let shadow = client.document(&path, &[]).await?;
             Ok(stdout_output(show_shadow(&shadow, style)))
         },
+        ShadowCommand::History(shadow) => shadow_history::history(client, &shadow, style).await,
+        ShadowCommand::Revert(args) => shadow_history::revert(client, &args, style).await,
         ShadowCommand::Export => {
             let response = client
                 .download(&["api", "v1", "shadows", "export"], &[])
@@ -116,7 +124,8 @@ pub(super) async fn run(
             let written = client
                 .send(method, &path, &[], Some(body), if_version)
                 .await?;
-            let note = unknown_device_note(client, &device, &name).await;
+            let note = unknown_device_note(client, &device, &name).await
+                + schema_warning(&written).as_str();
             let out = style.render(&written, show_written);
             Ok(CommandOutput { out, note })
         },
@@ -161,6 +170,19 @@ fn show_shadows(body: &Value, style: Style) -> String {
     columns(&["NAME"], rows.collect(), style.is_colored)
 }
 
-fn show_written(shadow: &Value, style: Style) -> String {
+/// Returns the note for a write that was accepted although it violates the schema.
+pub(super) fn schema_warning(written: &Value) -> String {
+    match (
+        written.pointer("/warning/pointer").and_then(Value::as_str),
+        written.pointer("/warning/detail").and_then(Value::as_str),
+    ) {
+        (Some(pointer), Some(detail)) => {
+            format!("warning: /desired{pointer} violates the schema of the device type: {detail}\n")
+        },
+        _ => String::new(),
+    }
+}
+
+pub(super) fn show_written(shadow: &Value, style: Style) -> String {
     pairs(vec![("version", cell(shadow, "version"))], style.is_colored)
 }

@@ -41,6 +41,7 @@ pub(super) async fn read(
         if !filters.iter().any(|filter| filter.matches(&topic)) {
             continue;
         }
+        let omits_metadata = router.omits_metadata(&device, &shadow).await?;
         // This origin keeps the get from publishing a response.
         let get = Request {
             shadow,
@@ -49,7 +50,9 @@ pub(super) async fn read(
             origin: Origin::Http,
         };
         if let Reply::Accepted(got) = router.shadow_with_long_timeout(&device, get).await? {
-            deltas.extend(shadow::pending_delta(&got).map(|payload| (topic, payload)));
+            deltas.extend(
+                shadow::pending_delta(&got, omits_metadata).map(|payload| (topic, payload)),
+            );
         }
     }
     Ok(deltas)

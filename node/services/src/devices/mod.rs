@@ -17,7 +17,9 @@ use umbel_actors::{
     ports::{BoxFuture, Clock},
 };
 use umbel_core::{
+    catalog::Kind,
     configurations::{ConfigPlan, resources},
+    contracts::Contract,
     ids::{DeviceId, ShadowName},
     shadow,
 };
@@ -124,7 +126,26 @@ impl DeviceService {
         id: &'a DeviceId,
         request: shadow::Request,
     ) -> BoxFuture<'a, Result<shadow::Reply, Refused>> {
+        if request.verb == shadow::Verb::Update {
+            self.refresh_contracts();
+        }
         self.router.shadow(id, request).boxed()
+    }
+
+    /// Returns the rules that the device's type declares for a shadow.
+    pub fn contract(
+        &self,
+        device: &DeviceView,
+        kind: &shadow::ShadowKind,
+    ) -> Option<Arc<Contract>> {
+        self.refresh_contracts();
+        self.router.local().contract(&device.record, kind)
+    }
+
+    /// Makes a type that this node has just acknowledged visible before the reload task runs.
+    fn refresh_contracts(&self) {
+        let types = || self.catalog.read(|catalog| catalog.snapshot(Kind::Type));
+        self.router.local().adopt_contracts(types);
     }
 
     /// Named shadows of a device, in name order.

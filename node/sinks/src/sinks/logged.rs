@@ -58,7 +58,7 @@ impl Sinks {
                 .is_some_and(|running| running.sink.accepts_topic(&message.topic));
             if is_selected {
                 receipts.push(queue.push_with(OnReject::Retry, |out| {
-                    put_message(out, (*id).into(), message)
+                    put_message(out, (*id).into(), message);
                 }));
             }
         }

@@ -32,6 +32,10 @@ const OUTAGE: Duration = Duration::from_mins(55);
 const BETWEEN_OUTAGES: Duration = Duration::from_mins(5);
 /// The online and offline durations of a flapping device.
 const FLAP: (Duration, Duration) = (Duration::from_secs(12), Duration::from_secs(5));
+/// The number of the thermostat whose shadow has a mistake to undo.
+const MISCONFIGURED_DEVICE: usize = 6;
+/// Gives the device time to follow each change.
+const BETWEEN_EDITS: Duration = Duration::from_secs(2);
 
 /// Returns the banner line for the demo fleet.
 pub(super) fn welcome(devices: usize) -> String {
@@ -57,6 +61,7 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
     });
     let thermostats = json!({ "type": "thermostat", "active": "v1.0", "versions": versions });
     create_if_missing(&client, "configurations", "thermostats", thermostats).await;
+    create_if_missing(&client, "types", "thermostat", thermostat_type()).await;
     let units = json!({
         "temperature": "°C", "humidity": "%", "rssi": "dBm", "power": "W",
         "voltage": "V", "cpu": "%", "battery": "%", "speed": "km/h",
@@ -82,7 +87,8 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
     }
     tokio::join!(
         sleep(FIRST_OUTAGE_AFTER),
-        Box::pin(upload_firmware(&client))
+        Box::pin(upload_firmware(&client)),
+        Box::pin(write_shadow_history(&client, devices))
     );
     loop {
         uplink.send_replace(false);
@@ -129,6 +135,36 @@ async fn create_if_missing(client: &Client, kind: &str, name: &str, spec: Value)
         == 404
     {
         request_with_retry(client, Method::POST, &["api", "v1", kind], Some(&resource)).await;
+    }
+}
+
+fn thermostat_type() -> Value {
+    let properties = json!({
+        "setpoint": { "title": "Setpoint", "description": "Target temperature in °C", "type": "number", "minimum": 5, "maximum": 35 },
+        "mode": { "title": "Mode", "type": "string", "enum": ["heat", "cool", "off"] },
+        "night_setback": { "title": "Night setback", "type": "boolean" },
+    });
+    json!({ "shadows": { "$classic": { "desired": { "type": "object", "properties": properties } } } })
+}
+
+/// Edits the desired state of one thermostat, unless it has a history.
+async fn write_shadow_history(client: &Client, devices: usize) {
+    let id = simulate::name(MISCONFIGURED_DEVICE);
+    let shadow = ["api", "v1", "devices", &id, "shadows", "$classic"];
+    let versions = [&shadow[..], &["versions"]].concat();
+    let history = request_with_retry(client, Method::GET, &versions, None).await;
+    if devices < MISCONFIGURED_DEVICE || history.body.pointer("/items/0").is_some() {
+        return;
+    }
+
+    for desired in [
+        json!({ "setpoint": 21, "mode": "heat" }),
+        json!({ "night_setback": true }),
+        json!({ "setpoint": 35 }),
+    ] {
+        sleep(BETWEEN_EDITS).await;
+        let body = json!({ "desired": desired });
+        request_with_retry(client, Method::PATCH, &shadow, Some(&body)).await;
     }
 }
 

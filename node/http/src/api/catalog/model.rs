@@ -12,6 +12,8 @@ use umbel_core::{
 use umbel_services::time::Moment;
 use utoipa::ToSchema;
 
+use crate::api::shadows::contract::ShadowContractSpec;
+
 /// A resource.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct AnyResource {
@@ -199,6 +201,9 @@ pub(crate) struct TypeSpec {
     /// The searchable attributes of devices of this type.
     #[schema(required = false, max_items = 3, example = json!(["model"]))]
     searchable: Vec<String>,
+    /// Schemas and other rules for the shadows of these devices, by shadow name. The classic shadow is `$classic`.
+    #[schema(required = false)]
+    shadows: BTreeMap<String, ShadowContractSpec>,
     /// Whether the type can no longer be assigned. Devices that already have it keep it.
     #[schema(required = false, default = false)]
     deprecated: bool,

@@ -1,7 +1,7 @@
 //! The change feed, and the export that a follower starts from.
 
 mod export;
-mod model;
+pub(super) mod model;
 
 use std::{sync::Arc, time::Duration};
 

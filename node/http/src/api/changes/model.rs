@@ -42,7 +42,7 @@ pub(super) struct ChangeRecord {
 
 /// The author of a change.
 #[derive(Serialize, ToSchema)]
-pub(super) struct ChangeAuthor {
+pub(crate) struct ChangeAuthor {
     /// `device`, `user`, `app`, `rule`, `rollout`, `site` or `system`.
     kind: &'static str,
     /// The name of the user, token, client, rule, rollout or site.

@@ -1,7 +1,10 @@
 //! Shadow endpoints. `umbel-core` implements merge, delta and versioning. This module converts
 //! between REST resources and its requests and replies.
 
+pub(crate) mod contract;
+mod history;
 pub(crate) mod model;
+mod reply;
 mod update;
 
 use axum::{
@@ -16,13 +19,14 @@ use serde_json::value::RawValue;
 use umbel_core::{
     ids::{DeviceId, ShadowName},
     json::{Json as Value, JsonObject},
-    shadow::{Origin, Reply, Request, ShadowError, Verb},
+    shadow::{Origin, Request, Verb},
 };
 use umbel_services::devices::CLASSIC;
 
 use self::{
-    model::{Shadow, ShadowSections, ShadowWritten, Shadows},
-    update::{find_invalid_field, replacement},
+    model::{Shadow, ShadowSections, ShadowViolation, ShadowWritten, Shadows},
+    reply::decode_reply,
+    update::{find_invalid_field, replacement, update_payload},
 };
 use super::{
     Context, body,
@@ -44,7 +48,16 @@ use crate::{
 const ATTEMPTS: usize = 3;
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![list, get, put, patch, delete]
+    routes![
+        list,
+        get,
+        put,
+        patch,
+        delete,
+        history::versions,
+        history::revert,
+        contract::get
+    ]
 }
 
 /// A document from the shadow service. Its sections stay raw, because a number may exceed the
@@ -61,6 +74,7 @@ struct ShadowReply {
 #[derive(Deserialize)]
 struct WriteReply {
     version: u64,
+    warning: Option<ShadowViolation>,
 }
 
 #[derive(Default, Deserialize)]
@@ -218,7 +232,7 @@ pub(super) async fn patch(
     let done = write(&context, &path, state, version).await?;
     Ok((
         Extension(change),
-        write_response(StatusCode::OK, path, done.version),
+        write_response(StatusCode::OK, path, done),
     )
         .into_response())
 }
@@ -273,11 +287,7 @@ pub(super) async fn put(
         let change = Change::patched(before.as_ref(), &state);
         match write(&context, &path, state, version).await {
             Ok(done) => {
-                return Ok((
-                    Extension(change),
-                    write_response(status, path, done.version),
-                )
-                    .into_response());
+                return Ok((Extension(change), write_response(status, path, done)).into_response());
             },
             Err(problem) if problem.kind == Kind::PreconditionFailed => {},
             Err(problem) => return Err(problem),
@@ -413,9 +423,8 @@ async fn write(
     state: JsonObject,
     if_version: Option<u64>,
 ) -> Result<WriteReply, Problem> {
-    let version = if_version.map_or_else(String::new, |version| format!(r#","version":{version}"#));
     let misplaced = find_invalid_field(&state);
-    let payload = Bytes::from(format!(r#"{{"state":{}{version}}}"#, body::text(state)));
+    let payload = update_payload(state, if_version);
     let done = call_shadow(context, path, Verb::Update, payload).await;
     done.map_err(|mut problem: Problem| {
         for (error, pointer) in problem.errors.iter_mut().zip(misplaced) {
@@ -447,38 +456,13 @@ fn request(path: &ShadowPath, verb: Verb, payload: Bytes) -> Request {
     }
 }
 
-fn decode_reply<T: DeserializeOwned>(reply: Reply, path: &ShadowPath) -> Result<T, Problem> {
-    match reply {
-        Reply::Accepted(body) => serde_json::from_slice(&body).map_err(|error| {
-            tracing::error!(%error, "cannot decode the reply of the shadow service");
-            Problem::new(Kind::Internal)
-        }),
-        Reply::Rejected(rejection) => Err(rejected(rejection.error, path)),
-    }
-}
-
-/// Converts a shadow error to problem details.
-fn rejected(error: ShadowError, path: &ShadowPath) -> Problem {
-    let kind = match error.code {
-        400 => return Problem::invalid("#", "invalid", error.message),
-        404 => return unknown(path),
-        401 | 403 => Kind::Forbidden,
-        // A version is sent only for conditional requests.
-        409 => Kind::PreconditionFailed,
-        413 => Kind::TooLarge,
-        415 => Kind::UnsupportedMediaType,
-        429 => Kind::TooManyRequests,
-        503 => Kind::Overloaded,
-        _ => Kind::Internal,
-    };
-    Problem::new(kind).with_detail(error.message)
-}
-
-fn write_response(status: StatusCode, path: ShadowPath, version: u64) -> Response {
+fn write_response(status: StatusCode, path: ShadowPath, reply: WriteReply) -> Response {
+    let WriteReply { version, warning } = reply;
     let body = ShadowWritten {
         device: path.id.into(),
         name: path.name.into(),
         version,
+        warning,
     };
     (
         status,

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, value::RawValue};
+use umbel_core::{contracts::Violation, json::Json};
 use utoipa::ToSchema;
 
 /// A page of shadow names.
@@ -65,4 +66,27 @@ pub(crate) struct ShadowWritten {
     pub name: String,
     /// The shadow version after this write. It serves as the `ETag`.
     pub version: u64,
+    /// The first changed field that violates the schema, if the device type has `validation: warn`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warning: Option<ShadowViolation>,
+}
+
+/// A field that violates the schema of the device type.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ShadowViolation {
+    /// A JSON pointer inside `desired`.
+    pointer: String,
+    /// The violated rule.
+    detail: String,
+}
+
+impl From<Violation> for ShadowViolation {
+    fn from(Violation { pointer, detail }: Violation) -> Self {
+        Self { pointer, detail }
+    }
+}
+
+/// Keeps every digit of a number.
+pub(super) fn raw(value: &Json) -> Box<RawValue> {
+    RawValue::from_string(value.to_text()).expect("core writes valid JSON")
 }

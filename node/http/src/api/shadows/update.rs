@@ -1,9 +1,15 @@
 //! Builds and validates the state of a shadow update.
 
+use bytes::Bytes;
 use umbel_core::{
     json::escape_token,
     json::{Json as Value, JsonObject},
 };
+
+pub(super) fn update_payload(state: JsonObject, if_version: Option<u64>) -> Bytes {
+    let version = if_version.map_or_else(String::new, |version| format!(r#","version":{version}"#));
+    format!(r#"{{"state":{}{version}}}"#, Value::Object(state).to_text()).into()
+}
 
 /// The sections of an update that turns `current` into `wanted`.
 pub(super) fn replacement(current: Option<&JsonObject>, wanted: &JsonObject) -> JsonObject {

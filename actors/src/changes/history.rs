@@ -1,0 +1,67 @@
+//! The rows of [`Table::ShadowHistory`]. The device's actor is their only writer.
+
+use umbel_core::{
+    changes::history::History,
+    ids::{ClientId, DeviceId},
+    shadow::ShadowKind,
+};
+use umbel_storage::{Table, Write};
+
+use super::{
+    rows::{decode, encode},
+    rpc::GetHistory,
+};
+use crate::{
+    model::Refused,
+    records::{self, Rows},
+    router::FleetRouter,
+};
+
+impl FleetRouter {
+    /// Returns the recent changes of `desired`, or `None` until every node runs release 0.4.
+    pub async fn shadow_history(
+        &self,
+        device: &DeviceId,
+        kind: ShadowKind,
+    ) -> Result<Option<History>, Refused> {
+        if !self.0.supports::<GetHistory>() {
+            return Ok(None);
+        }
+        let client = device.clone().into();
+        Box::pin(self.0.call(GetHistory { client, kind }))
+            .await
+            .map(Some)
+    }
+}
+
+pub(crate) fn get(
+    rows: Rows<'_>,
+    client: &ClientId,
+    kind: &ShadowKind,
+) -> Result<Option<History>, Refused> {
+    let row = rows.get(Table::ShadowHistory, &records::shadow_key(client, kind))?;
+    row.map(|row| decode(rows, &row)).transpose()
+}
+
+pub(crate) fn put(
+    client: &ClientId,
+    kind: &ShadowKind,
+    history: &History,
+) -> Result<Write, Refused> {
+    Ok(Write::put(
+        Table::ShadowHistory,
+        records::shadow_key(client, kind),
+        encode(history)?,
+    ))
+}
+
+pub(crate) fn delete(client: &ClientId, kind: &ShadowKind) -> Write {
+    Write::delete(Table::ShadowHistory, records::shadow_key(client, kind))
+}
+
+/// Returns `None` if the device has no history, which includes a cluster with an older release.
+pub(crate) fn delete_all(rows: Rows<'_>, client: &ClientId) -> Result<Option<Write>, Refused> {
+    let prefix = records::prefix(client);
+    let first = rows.scan(Table::ShadowHistory, &prefix, None, 1)?;
+    Ok((!first.is_empty()).then(|| Write::delete_prefix(Table::ShadowHistory, prefix)))
+}

@@ -1,0 +1,67 @@
+//! This node's copy of the shadow contracts in the catalog.
+
+use std::sync::Arc;
+
+use umbel_core::{
+    catalog::Resources,
+    contracts::Contract,
+    device::DeviceRecord,
+    ids::{ClientId, DeviceId},
+    shadow::{Limits, ShadowKind},
+};
+
+use crate::{fleet::LocalFleet, model::Refused, router::FleetRouter, shard::Shard};
+
+impl LocalFleet {
+    /// Adopts the contracts of the device types that `read` returns.
+    pub fn adopt_contracts(&self, read: impl Fn() -> Resources) {
+        let contracts = &self.common.contracts;
+        loop {
+            // A concurrent call may have read a newer catalog. The swap then fails, and the loop reads again.
+            let current = contracts.load_full();
+            let Some(next) = current.updated(read()) else {
+                return;
+            };
+            drop(contracts.compare_and_swap(&current, Arc::new(next)));
+        }
+    }
+
+    pub fn contract(&self, record: &DeviceRecord, kind: &ShadowKind) -> Option<Arc<Contract>> {
+        self.common.contracts.load().get(record, kind)
+    }
+}
+
+impl FleetRouter {
+    /// Whether the MQTT messages of a shadow have no `metadata`.
+    pub async fn omits_metadata(
+        &self,
+        device: &DeviceId,
+        kind: &ShadowKind,
+    ) -> Result<bool, Refused> {
+        if self.local().common.contracts.load().is_empty() {
+            return Ok(false);
+        }
+        let view = Box::pin(self.device(device)).await?;
+        let contract = view.and_then(|view| self.local().contract(&view.record, kind));
+        Ok(contract.is_some_and(|contract| contract.omits_metadata))
+    }
+}
+
+impl Shard {
+    /// Returns the settings for responses that bypass the state machine.
+    pub(crate) fn shadow_limits(
+        &self,
+        client: &ClientId,
+        kind: &ShadowKind,
+    ) -> Result<Limits, Refused> {
+        let mut limits = self.common.config.rules.shadow;
+        let contracts = self.common.contracts.load();
+        if !contracts.is_empty()
+            && let Some(record) = self.load_device(client)?
+            && let Some(contract) = contracts.get(&record, kind)
+        {
+            limits.omits_metadata = contract.omits_metadata;
+        }
+        Ok(limits)
+    }
+}

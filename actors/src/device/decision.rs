@@ -1,0 +1,185 @@
+//! Runs the state machine under the shadow's contract, and adds the rows that remember the change.
+
+use metrics::counter;
+use umbel_core::{
+    changes::{
+        Author, ChangeRecord,
+        history::{Edit, changes_desired, reaches_desired},
+    },
+    cluster::Release,
+    contracts::{ShadowWrite, Verdict, Violation},
+    device::{Change, DeviceRecord, Input, Kind, Mirror, RecordChange},
+    shadow::{Request, Shadow, ShadowKind},
+    time::Timestamp,
+};
+use umbel_storage::Write;
+
+use super::{cache::DeviceCache, decide::CommandContext};
+use crate::{
+    changes::{history, metrics::CONTRACT_VIOLATIONS},
+    model::Refused,
+};
+
+pub(super) struct Decision {
+    pub(super) change: Change,
+    pub(super) records: Vec<ChangeRecord>,
+    /// The write to the history of `desired`. Boxed, because the future of every connect holds it.
+    pub(super) history: Option<Box<Write>>,
+}
+
+impl CommandContext<'_> {
+    pub(super) fn decision(
+        &self,
+        input: Input,
+        cache: &mut DeviceCache,
+        now: Timestamp,
+    ) -> Result<Decision, Refused> {
+        let client = self.slot.id();
+        let author = Author::of(&input, client, cache.record(), self.caller);
+        let before = target_shadow(&input).map(|(_, current)| current.clone());
+        let restored_from =
+            shadow_request(&input).and_then(|request| request.origin.restored_version());
+
+        let (mut change, warning) = self.run_under_contract(input, cache.record(), &author, now);
+        let records = self.change_records(cache.record(), &mut change, &author)?;
+
+        let is_device = cache
+            .record()
+            .is_some_and(|record| record.kind == Kind::Device);
+        let write = match (&before, &change.shadow) {
+            (Some(before), Some((kind, after))) if changes_desired(before, after) => {
+                cache.settled_history = None;
+                let edit = Edit {
+                    at: now,
+                    author,
+                    restored_from,
+                    warning,
+                };
+                self.record_edit(kind, before, after, edit, is_device)?
+            },
+            (Some(before), Some((kind, _))) if before.is_expired_tombstone(now) => {
+                history::get(self.shard.rows(), client, kind)?
+                    .map(|_| history::delete(client, kind))
+            },
+            (Some(before), Some((kind, after)))
+                if cache.settled_history.as_ref() != Some(kind)
+                    && reaches_desired(before, after) =>
+            {
+                self.record_progress(kind, after, cache, now)?
+            },
+            _ if is_device && matches!(change.record, RecordChange::Remove) => {
+                history::delete_all(self.shard.rows(), client)?
+            },
+            _ => None,
+        };
+        Ok(Decision {
+            change,
+            records,
+            history: write.map(Box::new),
+        })
+    }
+
+    /// Also returns the violation of a change that is accepted with a warning.
+    fn run_under_contract(
+        &self,
+        input: Input,
+        record: Option<&DeviceRecord>,
+        author: &Author,
+        now: Timestamp,
+    ) -> (Change, Option<Violation>) {
+        let common = &self.shard.common;
+        let mut rules = common.rules_for(&input);
+        if let Some((kind, current)) = target_shadow(&input)
+            && let Some(contract) =
+                record.and_then(|record| common.contracts.load().get(record, kind))
+            && let Some(device) = self.slot.id().as_device()
+        {
+            let before = current.clone();
+            let request = shadow_request(&input).cloned();
+            let write = ShadowWrite {
+                device: &device,
+                request: request.as_ref(),
+                before: &before,
+                is_from_device: request
+                    .as_ref()
+                    .is_some_and(|request| author.reports_for(&device, &request.origin)),
+                now,
+            };
+
+            rules.shadow.omits_metadata = contract.omits_metadata;
+            let mut change = self.run_machine(input, record, &rules, now);
+            let (outcome, warning) = match contract.enforce(&write, &mut change) {
+                Verdict::Accepted => return (change, None),
+                Verdict::Warned(violation) => ("warned", Some(violation)),
+                Verdict::Rejected => ("rejected", None),
+            };
+            counter!(CONTRACT_VIOLATIONS, "outcome" => outcome).increment(1);
+            return (change, warning);
+        }
+        (self.run_machine(input, record, &rules, now), None)
+    }
+
+    fn record_edit(
+        &self,
+        kind: &ShadowKind,
+        before: &Shadow,
+        after: &Shadow,
+        edit: Edit,
+        is_device: bool,
+    ) -> Result<Option<Write>, Refused> {
+        if self.shard.common.oldest_release() < Release::V0_4 {
+            return Ok(None);
+        }
+        let stored = history::get(self.shard.rows(), self.slot.id(), kind)?;
+        // Deleting the shadow of a deleted device must not preserve its state for a successor.
+        if stored.is_none() && !is_device && !after.exists() {
+            return Ok(None);
+        }
+
+        // Versions start again after a tombstone has expired.
+        let mut next = stored
+            .filter(|_| !before.is_expired_tombstone(edit.at))
+            .unwrap_or_default();
+        next.record(before, after, edit);
+        history::put(self.slot.id(), kind, &next).map(Some)
+    }
+
+    fn record_progress(
+        &self,
+        kind: &ShadowKind,
+        shadow: &Shadow,
+        cache: &mut DeviceCache,
+        now: Timestamp,
+    ) -> Result<Option<Write>, Refused> {
+        let mut stored = history::get(self.shard.rows(), self.slot.id(), kind)?.unwrap_or_default();
+        if !stored.has_pending() {
+            cache.settled_history = Some(kind.clone());
+        }
+        let has_changed = stored.update_progress(shadow, now);
+        has_changed
+            .then(|| history::put(self.slot.id(), kind, &stored))
+            .transpose()
+    }
+}
+
+/// Returns the shadow that an input may change, with its current state.
+fn target_shadow(input: &Input) -> Option<(&ShadowKind, &Shadow)> {
+    if let Input::Shadow { current, request } = input {
+        Some((&request.shadow, current))
+    } else if let Input::ExpireShadow { kind, current } = input {
+        Some((kind, current))
+    } else if let Input::Mirror(mirror) = input
+        && let Mirror::Shadow { kind, current, .. } = mirror.as_ref()
+    {
+        Some((kind, current))
+    } else {
+        None
+    }
+}
+
+fn shadow_request(input: &Input) -> Option<&Request> {
+    let Input::Shadow { request, .. } = input else {
+        return None;
+    };
+    Some(request)
+}

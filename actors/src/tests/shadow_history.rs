@@ -1,0 +1,270 @@
+//! The history of `desired`, and contracts over MQTT.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use umbel_core::{
+    catalog::{Resource, Resources},
+    changes::{
+        Author, AuthorKind,
+        history::{Edit, History, Progress, reaches_desired},
+    },
+    contracts::{Contract, ShadowWrite, Verdict},
+    device::Change,
+    ids::Name,
+    json::{Json, members},
+    shadow::{self, Limits, Origin, Request, Shadow, ShadowKind, Verb},
+    time::Timestamp,
+};
+
+use super::{
+    Fixture, OutboxCall, client, device, fast_config, request, router::net::TestCluster, version,
+    wire_format::hex,
+};
+use crate::FleetRouter;
+
+const AT: Timestamp = Timestamp::from_millis(5);
+
+fn update(state: &Value) -> Request {
+    request(Verb::Update, &json!({ "state": state }).to_string())
+}
+
+fn updated(current: &Shadow, state: &Value) -> Shadow {
+    let outcome = shadow::handle(
+        &device("d"),
+        current,
+        &update(state),
+        AT,
+        &Limits::default(),
+    );
+    outcome.next.unwrap()
+}
+
+async fn send(router: &FleetRouter, state: Value) {
+    Box::pin(router.shadow(&device("d"), update(&state)))
+        .await
+        .unwrap();
+}
+
+async fn history(router: &FleetRouter) -> History {
+    router
+        .shadow_history(&device("d"), ShadowKind::Classic)
+        .await
+        .unwrap()
+        .unwrap()
+}
+
+async fn progress(router: &FleetRouter) -> Vec<Progress> {
+    let revisions = history(router).await.into_revisions().into_iter();
+    revisions
+        .map(|revision| revision.entry.unwrap().progress)
+        .collect()
+}
+
+async fn with_contract(contract: Value) -> Fixture {
+    let world = Fixture::new(fast_config()).await;
+    let resource = Resource {
+        spec: json!({"shadows": {"$classic": contract}}).to_string(),
+        revision: 1,
+        changed_at: AT,
+        changed_by: String::new(),
+    };
+    let types = Resources::from_iter([(Name::parse("oven").unwrap(), Arc::new(resource))]);
+    world.router.local().adopt_contracts(|| types.clone());
+    Box::pin(
+        world
+            .router
+            .create_device(&device("d"), r#"{"type":"oven"}"#.into()),
+    )
+    .await
+    .unwrap();
+    world.outbox.take();
+    world
+}
+
+fn payloads(world: &Fixture) -> Vec<Value> {
+    let payloads = world
+        .outbox
+        .take()
+        .into_iter()
+        .filter_map(|call| match call {
+            OutboxCall::Published(_, payload) => Some(payload),
+            OutboxCall::Evicted(..) | OutboxCall::Ended(..) => None,
+        });
+    payloads.collect()
+}
+
+#[tokio::test]
+async fn every_node_names_the_app_after_many_reports() {
+    let net = TestCluster::new(3).await;
+    send(&net.router(1), json!({"desired": {"a": 35}})).await;
+    for value in 0..30 {
+        send(&net.router(2), json!({"reported": {"a": value}})).await;
+    }
+    for node in 1..=3 {
+        let mut revisions = history(&net.router(node)).await.into_revisions();
+        assert_eq!(revisions.len(), 1);
+        let entry = revisions.remove(0).entry.unwrap();
+        assert_eq!(entry.edit.author, Author::new(AuthorKind::App, "tester"));
+    }
+}
+
+#[tokio::test]
+async fn a_change_is_followed_once_all_its_values_are_reported() {
+    use Progress::{Followed, NotExpected, Pending, Superseded};
+
+    let world = Fixture::new(fast_config()).await;
+    send(&world.router, json!({"desired": {"a": 1}})).await;
+    send(&world.router, json!({"desired": {"a": 2, "b": {"c": 1}}})).await;
+    send(&world.router, json!({"reported": {"a": 2, "b": {"c": 0}}})).await;
+    assert!(matches!(
+        progress(&world.router).await[..],
+        [Pending(_), Superseded]
+    ));
+
+    let world = world.crash_and_restart(fast_config()).await;
+    for value in [1, 0, 1] {
+        send(&world.router, json!({"reported": {"b": {"c": value}}})).await;
+    }
+    send(&world.router, json!({"desired": {"a": 3}})).await;
+    send(&world.router, json!({"reported": {"a": 3.0}})).await;
+    send(&world.router, json!({"desired": {"a": 4}})).await;
+    send(
+        &world.router,
+        json!({"desired": null, "reported": {"a": 4}}),
+    )
+    .await;
+    assert!(matches!(
+        progress(&world.router).await[..],
+        [
+            NotExpected,
+            Followed(_),
+            Followed(_),
+            Followed(_),
+            Superseded
+        ]
+    ));
+}
+
+#[tokio::test]
+async fn evicted_changes_are_counted_and_the_oldest_kept_one_can_be_undone() {
+    for (width, dropped) in [(1, 5), (8_000, 18)] {
+        let world = Fixture::new(fast_config()).await;
+        let desired = |number: u64| json!({"a": format!("{number:0width$}")});
+        for number in 1..=25 {
+            send(&world.router, json!({"desired": desired(number)})).await;
+        }
+
+        let history = history(&world.router).await;
+        assert_eq!(history.dropped, dropped);
+        let base = history.into_revisions().pop().unwrap();
+        assert_eq!(base.version, dropped);
+        assert_eq!(Value::from(Json::Object(base.desired)), desired(dropped));
+    }
+}
+
+#[test]
+fn an_ordinary_report_does_not_need_the_history() {
+    let state = json!({"desired": {"a": 1, "b": 1}, "reported": {"a": 1, "b": 2}});
+    let before = updated(&Shadow::default(), &state);
+    for (value, is_needed) in [(3, false), (1, true)] {
+        let after = updated(&before, &json!({"reported": {"a": 1, "b": value, "c": 1}}));
+        assert_eq!(reaches_desired(&before, &after), is_needed);
+    }
+}
+
+#[test]
+fn the_history_keeps_its_bytes() {
+    let after = updated(&Shadow::default(), &json!({"desired": {"a": 1}}));
+    let edit = Edit {
+        at: AT,
+        author: Author::new(AuthorKind::User, "a"),
+        restored_from: Some(9),
+        warning: None,
+    };
+    let mut history = History::default();
+    history.record(&Shadow::default(), &after, edit);
+    let parts = [
+        "01077b2261223a317d",
+        "01010a7b2261223a6e756c6c7d",
+        "05010161010900",
+        "0001077b2261223a317d",
+        "0000",
+    ];
+    assert_eq!(hex(&history), parts.concat());
+    assert_eq!(hex(&Origin::Revert { version: 9 }), "0509");
+}
+
+#[tokio::test]
+async fn a_violation_publishes_only_a_rejection() {
+    let schema = json!({"properties": {"a": {"maximum": 5}}});
+    let world = Box::pin(with_contract(
+        json!({"desired": schema, "reported_by": "device"}),
+    ))
+    .await;
+    send(&world.router, json!({"desired": {"a": 6}})).await;
+    send(&world.router, json!({"reported": {"a": 6}})).await;
+    let rejections = payloads(&world);
+    assert_eq!(rejections.len(), 2);
+    assert_eq!(rejections[0]["violation"]["pointer"], "/a");
+    assert_eq!(rejections[1]["code"], 403);
+
+    let own = Request {
+        origin: Origin::Mqtt {
+            client: client("d"),
+        },
+        ..update(&json!({"reported": {"a": 6}}))
+    };
+    assert_eq!(version(&world.shadow("d", own).await.unwrap()), 1);
+}
+
+#[test]
+fn a_change_from_a_site_gets_only_a_warning() {
+    let contract = Contract {
+        schema: Some(Json::Object(members(r#"{"required":["b"]}"#).unwrap())),
+        reserves_reported: true,
+        ..Contract::default()
+    };
+    let write = ShadowWrite {
+        device: &device("d"),
+        request: None,
+        before: &Shadow::default(),
+        is_from_device: false,
+        now: AT,
+    };
+    let after = updated(
+        write.before,
+        &json!({"desired": {"a": 1}, "reported": {"a": 1}}),
+    );
+    let mut change = Change {
+        shadow: Some((ShadowKind::Classic, after)),
+        ..Change::default()
+    };
+    assert!(matches!(
+        contract.enforce(&write, &mut change),
+        Verdict::Warned(_)
+    ));
+    assert!(change.shadow.is_some());
+}
+
+#[tokio::test]
+async fn a_type_can_omit_metadata_from_every_message() {
+    for (contract, omits) in [(json!({"metadata": false}), true), (json!({}), false)] {
+        let world = Box::pin(with_contract(contract)).await;
+        send(&world.router, json!({"desired": {"a": 1}})).await;
+        world.shadow("d", request(Verb::Get, "")).await.unwrap();
+
+        let lacks_metadata: Vec<_> = payloads(&world)
+            .iter()
+            .map(|payload| !payload.to_string().contains("metadata"))
+            .collect();
+        assert_eq!(lacks_metadata, [omits; 4]);
+        assert_eq!(
+            world
+                .router
+                .omits_metadata(&device("d"), &ShadowKind::Classic)
+                .await,
+            Ok(omits)
+        );
+    }
+}

@@ -1,0 +1,264 @@
+//! The recent changes of one shadow's `desired`.
+//!
+//! The history is stored apart from the change log, so that reports cannot evict it. It holds the
+//! latest state, and for each change the merge patch that undoes it.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::Author;
+use crate::{
+    contracts::Violation,
+    json::{Json, JsonObject, apply_merge_patch, difference, escape_token, members},
+    shadow::{self, Node, Object, Patch, Section, Shadow},
+    time::Timestamp,
+};
+
+const ENTRIES_MAX: usize = 20;
+/// Limits the entries together, because each change rewrites all of them. The newest is always kept.
+const BYTES_MAX: usize = 64 << 10;
+
+/// Part of the storage and wire formats, with all its fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// The state after the newest entry, as JSON.
+    desired: Option<String>,
+    /// Newest first.
+    entries: VecDeque<Entry>,
+    /// A shadow version that had the state before the oldest entry.
+    base_version: u64,
+    /// Number of evicted entries.
+    pub dropped: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry {
+    version: u64,
+    undo: String,
+    pub edit: Edit,
+    pub is_deletion: bool,
+    pub progress: Progress,
+}
+
+/// The circumstances of a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Edit {
+    pub at: Timestamp,
+    pub author: Author,
+    pub restored_from: Option<u64>,
+    pub warning: Option<Violation>,
+}
+
+/// The device's reaction to a change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Progress {
+    /// The change set no value.
+    NotExpected,
+    /// Holds the values that the change set, as JSON.
+    Pending(String),
+    Followed(Timestamp),
+    /// A later change replaced a value before the device reported it.
+    Superseded,
+}
+
+/// A state that can be restored.
+pub struct Revision {
+    pub version: u64,
+    pub desired: JsonObject,
+    pub changes: Vec<FieldChange>,
+    /// `None` for the state before the oldest entry.
+    pub entry: Option<Entry>,
+}
+
+pub struct FieldChange {
+    pub pointer: String,
+    pub before: Option<Json>,
+    pub after: Option<Json>,
+}
+
+impl History {
+    /// Adds a change of `desired`.
+    pub fn record(&mut self, before: &Shadow, after: &Shadow, edit: Edit) {
+        // After a gap, the patches would produce states that never existed.
+        if self.entries.is_empty() || self.desired.as_deref() != desired_json(before) {
+            self.dropped += self.entries.len() as u64;
+            self.entries.clear();
+            self.base_version = before.version();
+        }
+
+        let values = |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
+        let at = edit.at;
+        self.desired = desired_json(after).map(str::to_owned);
+        self.entries.push_front(Entry {
+            version: after.version(),
+            undo: Json::Object(difference(&values(after), &values(before))).to_text(),
+            edit,
+            is_deletion: !after.exists(),
+            progress: new_values(before, after).map_or(Progress::NotExpected, Progress::Pending),
+        });
+        self.update_progress(after, at);
+
+        while self.is_over_limit()
+            && let Some(oldest) = self.entries.pop_back()
+        {
+            self.base_version = oldest.version;
+            self.dropped += 1;
+        }
+    }
+
+    fn is_over_limit(&self) -> bool {
+        let bytes: usize = self.entries.iter().map(Entry::bytes).sum();
+        self.entries.len() > ENTRIES_MAX || (self.entries.len() > 1 && bytes > BYTES_MAX)
+    }
+
+    /// Returns whether a pending entry was resolved.
+    pub fn update_progress(&mut self, shadow: &Shadow, now: Timestamp) -> bool {
+        let mut has_changed = false;
+        for entry in &mut self.entries {
+            let Some(values) = entry.pending_values().and_then(parse_tree) else {
+                continue;
+            };
+            let has_values = |section: Option<&Section>| {
+                shadow::delta(&values, section.map(Section::tree)).is_none()
+            };
+            // `reported` comes first, because many devices clear `desired` in their report.
+            entry.progress = if has_values(shadow.reported()) {
+                Progress::Followed(now)
+            } else if has_values(shadow.desired()) {
+                continue;
+            } else {
+                Progress::Superseded
+            };
+            has_changed = true;
+        }
+        has_changed
+    }
+
+    pub fn has_pending(&self) -> bool {
+        self.entries
+            .iter()
+            .any(|entry| entry.pending_values().is_some())
+    }
+
+    /// Lists the states, newest first. Ends with the state before the oldest entry, unless that is empty.
+    pub fn into_revisions(self) -> Vec<Revision> {
+        let parse = |json: &str| members(json).unwrap_or_default();
+        let mut desired = self.desired.as_deref().map(parse).unwrap_or_default();
+        let mut revisions = Vec::with_capacity(self.entries.len() + 1);
+        for entry in self.entries {
+            let before = apply_merge_patch(&desired, &parse(&entry.undo));
+            revisions.push(Revision {
+                version: entry.version,
+                changes: field_changes(&before, &desired),
+                desired,
+                entry: Some(entry),
+            });
+            desired = before;
+        }
+
+        if !desired.is_empty() {
+            revisions.push(Revision {
+                version: self.base_version,
+                desired,
+                changes: Vec::new(),
+                entry: None,
+            });
+        }
+        revisions
+    }
+}
+
+impl Entry {
+    fn pending_values(&self) -> Option<&str> {
+        match &self.progress {
+            Progress::Pending(values) => Some(values),
+            Progress::NotExpected | Progress::Followed(_) | Progress::Superseded => None,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let warning = self.edit.warning.as_ref();
+        self.undo.len()
+            + self.pending_values().map_or(0, str::len)
+            + warning.map_or(0, |warning| warning.pointer.len())
+    }
+}
+
+pub fn changes_desired(before: &Shadow, after: &Shadow) -> bool {
+    desired_json(before) != desired_json(after)
+}
+
+/// Whether a field of `reported` has just reached its desired value. No other report can resolve an
+/// entry. Does not allocate.
+pub fn reaches_desired(before: &Shadow, after: &Shadow) -> bool {
+    fn reaches(desired: &Object, before: Option<&Object>, after: &Object) -> bool {
+        desired.iter().any(|(name, wanted)| {
+            match (
+                wanted,
+                before.and_then(|before| before.get(name)),
+                after.get(name),
+            ) {
+                (_, _, None) => false,
+                (Node::Object(wanted), Some(Node::Object(old)), Some(Node::Object(new))) => {
+                    reaches(wanted, Some(old), new)
+                },
+                (Node::Object(_), _, Some(Node::Object(_))) => true,
+                (_, old, Some(new)) => {
+                    wanted.same_value(new) && old.is_none_or(|old| !wanted.same_value(old))
+                },
+            }
+        })
+    }
+
+    let (Some(desired), Some(reported)) = (after.desired(), after.reported()) else {
+        return false;
+    };
+    reaches(
+        desired.tree(),
+        before.reported().map(Section::tree),
+        reported.tree(),
+    )
+}
+
+/// Lists the differences, ordered by pointer. An array counts as one value.
+pub fn field_changes(before: &JsonObject, after: &JsonObject) -> Vec<FieldChange> {
+    let mut changes = Vec::new();
+    for (name, _) in difference(before, after).iter() {
+        let pointer = format!("/{}", escape_token(name));
+        match (before.get(name), after.get(name)) {
+            (Some(Json::Object(before)), Some(Json::Object(after))) => {
+                for mut change in field_changes(before, after) {
+                    change.pointer.insert_str(0, &pointer);
+                    changes.push(change);
+                }
+            },
+            (before, after) => changes.push(FieldChange {
+                pointer,
+                before: before.cloned(),
+                after: after.cloned(),
+            }),
+        }
+    }
+    changes
+}
+
+fn desired_json(shadow: &Shadow) -> Option<&str> {
+    shadow.desired().map(Section::json)
+}
+
+fn new_values(before: &Shadow, after: &Shadow) -> Option<String> {
+    let values = shadow::delta(after.desired()?.tree(), before.desired().map(Section::tree))?;
+    let mut json = String::new();
+    values.write_state(&mut json);
+    Some(json)
+}
+
+fn parse_tree(json: &str) -> Option<Object> {
+    let fields = members(json).ok()?;
+    Some(shadow::merge(
+        None,
+        Patch::check(&fields, usize::MAX).ok()?,
+        0,
+    ))
+}

@@ -1,0 +1,113 @@
+//! Checks the result of a shadow request against a contract, before the commit.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Contract;
+use crate::{
+    configurations::schema,
+    device::{Change, Effect, Reply},
+    ids::DeviceId,
+    json::Json,
+    shadow::{self, Request, Section, Shadow, ShadowError},
+    time::Timestamp,
+};
+
+/// A field that does not match the schema. Part of the storage and wire formats.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Violation {
+    /// A JSON pointer inside `desired`.
+    pub pointer: String,
+    pub detail: String,
+}
+
+pub struct ShadowWrite<'a> {
+    pub device: &'a DeviceId,
+    /// `None` for a change that the other end of a site link has committed, which is never rejected.
+    pub request: Option<&'a Request>,
+    pub before: &'a Shadow,
+    pub is_from_device: bool,
+    pub now: Timestamp,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    Accepted,
+    Warned(Violation),
+    Rejected,
+}
+
+impl Contract {
+    /// Replaces `change` with a rejection, or adds a warning to its responses.
+    pub fn enforce(&self, write: &ShadowWrite<'_>, change: &mut Change) -> Verdict {
+        let Some((_, after)) = change.shadow.as_ref().filter(|(_, after)| after.exists()) else {
+            return Verdict::Accepted;
+        };
+        if let Some(request) = write.request
+            && self.reserves_reported
+            && !write.is_from_device
+            && write.before.reported().map(Section::json) != after.reported().map(Section::json)
+        {
+            *change = write.rejection(request, ShadowError::reported_is_reserved());
+            return Verdict::Rejected;
+        }
+
+        let Some(violation) = self.violation(write.before, after) else {
+            return Verdict::Accepted;
+        };
+        let Some(request) = write.request.filter(|_| !self.only_warns) else {
+            violation.add_to_responses("warning", change);
+            return Verdict::Warned(violation);
+        };
+        let error = ShadowError::violates_schema(&violation.pointer, &violation.detail);
+        *change = write.rejection(request, error);
+        violation.add_to_responses("violation", change);
+        Verdict::Rejected
+    }
+
+    fn violation(&self, before: &Shadow, after: &Shadow) -> Option<Violation> {
+        let schema = self.schema.as_ref()?;
+        let after = after.desired()?;
+        if before.desired().map(Section::json) == Some(after.json()) {
+            return None;
+        }
+
+        let values = |section: &Section| Json::Object(section.values());
+        let before = before.desired().map(values);
+        let error = schema::validate_change(schema, before.as_ref(), &values(after), "").err()?;
+        Some(Violation {
+            pointer: error.pointer,
+            detail: error.detail,
+        })
+    }
+}
+
+impl ShadowWrite<'_> {
+    fn rejection(&self, request: &Request, error: ShadowError) -> Change {
+        Change::shadow_rejection(self.device, request, error, self.now)
+    }
+}
+
+impl Violation {
+    fn add_to_responses(&self, name: &str, change: &mut Change) {
+        let ending = format!(r#","{name}":{}}}"#, serde_json::json!(self));
+        let extend = |body: &mut Bytes| {
+            if let Some(fields) = body.strip_suffix(b"}") {
+                *body = [fields, ending.as_bytes()].concat().into();
+            }
+        };
+
+        for effect in &mut change.effects {
+            if let Effect::Reply(Reply::Shadow(reply)) = effect {
+                match reply {
+                    shadow::Reply::Accepted(body) => extend(body),
+                    shadow::Reply::Rejected(rejection) => extend(&mut rejection.body),
+                }
+            } else if let Effect::Publish(message) = effect
+                && (message.topic.ends_with("/accepted") || message.topic.ends_with("/rejected"))
+            {
+                extend(&mut message.payload);
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The rules that a device type declares for a shadow.
+
+use axum::{Json, extract::State};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, value::RawValue};
+use utoipa::ToSchema;
+
+use super::model::raw;
+use crate::{
+    api::{
+        Context,
+        input::{PathParams, ShadowPath},
+        openapi::problems::DeviceErrors,
+    },
+    problem::Problem,
+};
+
+/// The rules for one shadow of the devices of a type.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[expect(dead_code, reason = "describes what core checks")]
+pub(crate) struct ShadowContractSpec {
+    /// A JSON Schema for `desired`, with the same keywords as the schema of a configuration.
+    #[schema(required = false, value_type = Object)]
+    desired: Map<String, Value>,
+    /// `enforce` rejects an update that violates the schema. `warn` accepts it with a warning.
+    #[schema(required = false, default = "enforce")]
+    validation: String,
+    /// The clients that may change `reported`: `any` or `device`.
+    #[schema(required = false, default = "any")]
+    reported_by: String,
+    /// Whether MQTT messages include `metadata`.
+    #[schema(required = false, default = true)]
+    metadata: bool,
+}
+
+/// The rules that apply to a shadow.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ShadowContract {
+    /// The type of the device.
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    device_type: Option<String>,
+    /// The JSON Schema of `desired`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    desired: Option<Box<RawValue>>,
+    /// `enforce` or `warn`.
+    validation: &'static str,
+    /// The clients that may change `reported`: `any` or `device`.
+    reported_by: &'static str,
+    /// Whether MQTT messages include `metadata`.
+    metadata: bool,
+}
+
+/// Get the schema and the other rules of a shadow.
+///
+/// The device's type declares them. Returns the defaults if it declares nothing. The shadow does not have to exist.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}/shadows/{name}/contract",
+    permission = Device(Shadows, Read),
+    operation_id = "getShadowContract",
+    tag = "shadows",
+    params(ShadowPath),
+    responses((status = 200, description = "The rules", body = ShadowContract), DeviceErrors)
+)]
+pub(super) async fn get(
+    State(context): State<Context>,
+    PathParams(path): PathParams<ShadowPath>,
+) -> Result<Json<ShadowContract>, Problem> {
+    let devices = &context.services.devices;
+    let device = devices.get(&path.id).await?;
+    let contract = device
+        .as_ref()
+        .and_then(|device| devices.contract(device, &path.shadow()))
+        .unwrap_or_default();
+
+    Ok(Json(ShadowContract {
+        device_type: device
+            .as_ref()
+            .and_then(|device| device.record.attributes.device_type.clone()),
+        desired: contract.schema.as_ref().map(raw),
+        validation: if contract.only_warns {
+            "warn"
+        } else {
+            "enforce"
+        },
+        reported_by: if contract.reserves_reported {
+            "device"
+        } else {
+            "any"
+        },
+        metadata: !contract.omits_metadata,
+    }))
+}

@@ -1,0 +1,271 @@
+//! The history of `desired`, and undo.
+
+use axum::{
+    Extension, Json,
+    extract::State,
+    http::{HeaderMap, header},
+    response::{IntoResponse, Response},
+};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use umbel_core::{
+    changes::history::{History, Progress, Revision, field_changes},
+    json::{self, JsonObject, difference},
+    shadow::{Origin, Request, Verb},
+};
+use umbel_services::time::Moment;
+use utoipa::ToSchema;
+
+use super::{
+    WriteReply,
+    model::{ShadowViolation, raw},
+    read,
+    reply::decode_reply,
+    sections,
+    update::update_payload,
+};
+use crate::{
+    api::{
+        Context, body,
+        changes::model::ChangeAuthor,
+        input::{IfMatchHeader, PathParams, ShadowPath},
+        openapi::problems::{DeviceErrors, WriteErrors},
+    },
+    audit::Change,
+    etag::{self, Preconditions},
+    problem::{Kind, Problem},
+};
+
+/// The recent desired states of a shadow.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ShadowVersions {
+    /// The states, newest first. The state before the oldest change comes last, without a time and an author, unless it is empty.
+    items: Vec<ShadowVersion>,
+    /// The number of older changes that are no longer stored.
+    dropped: u64,
+}
+
+/// A desired state, and the change that led to it.
+#[derive(Serialize, ToSchema)]
+struct ShadowVersion {
+    /// The shadow version.
+    version: u64,
+    /// The time of the change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<Moment>,
+    /// The author of the change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    author: Option<ChangeAuthor>,
+    /// The whole desired state.
+    #[schema(value_type = Object)]
+    desired: Box<RawValue>,
+    /// Whether the change deleted the shadow.
+    deleted: bool,
+    /// The differences from the previous state.
+    changes: Vec<ShadowFieldChange>,
+    /// The device's reaction: `followed`, `pending`, `superseded`, or `none` if the change set no value.
+    status: &'static str,
+    /// The time at which `reported` first had all values that the change set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    followed_at: Option<Moment>,
+    /// The version that this change restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    restored_from: Option<u64>,
+    /// The first changed field that violates the schema.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<ShadowViolation>,
+}
+
+/// A changed field.
+#[derive(Serialize, ToSchema)]
+struct ShadowFieldChange {
+    /// A JSON pointer inside `desired`.
+    pointer: String,
+    /// The old value. Omitted for a new field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Value, required = false)]
+    before: Option<Box<RawValue>>,
+    /// The new value. Omitted for a removed field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Value, required = false)]
+    after: Option<Box<RawValue>>,
+}
+
+/// The desired state to restore.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct ShadowRevert {
+    /// A version in the shadow's history, or 0 for an empty state.
+    version: u64,
+}
+
+/// The result of a revert.
+#[derive(Serialize, ToSchema)]
+struct ShadowReverted {
+    /// The device ID.
+    device: String,
+    /// The shadow's name.
+    name: String,
+    /// The new shadow version.
+    version: u64,
+    /// JSON pointers of the removed fields. A removal sends no delta, so the device keeps these values.
+    removed: Vec<String>,
+    /// The first changed field that violates the schema.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<ShadowViolation>,
+}
+
+impl From<Revision> for ShadowVersion {
+    fn from(revision: Revision) -> Self {
+        let entry = revision.entry.as_ref();
+        let edit = entry.map(|entry| &entry.edit);
+        let (status, followed_at) = match entry.map(|entry| &entry.progress) {
+            None | Some(Progress::NotExpected) => ("none", None),
+            Some(Progress::Pending(_)) => ("pending", None),
+            Some(Progress::Followed(at)) => ("followed", Some(Moment(*at))),
+            Some(Progress::Superseded) => ("superseded", None),
+        };
+        let changes = revision
+            .changes
+            .into_iter()
+            .map(|change| ShadowFieldChange {
+                pointer: change.pointer,
+                before: change.before.as_ref().map(raw),
+                after: change.after.as_ref().map(raw),
+            });
+
+        Self {
+            version: revision.version,
+            at: edit.map(|edit| edit.at.into()),
+            author: edit.map(|edit| edit.author.clone().into()),
+            desired: raw(&json::Json::Object(revision.desired)),
+            deleted: entry.is_some_and(|entry| entry.is_deletion),
+            changes: changes.collect(),
+            status,
+            followed_at,
+            restored_from: edit.and_then(|edit| edit.restored_from),
+            warning: edit.and_then(|edit| edit.warning.clone()).map(Into::into),
+        }
+    }
+}
+
+/// List the recent changes of a shadow's desired state.
+///
+/// Returns up to 20 changes with their authors. The list is empty for an unknown shadow.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}/shadows/{name}/versions",
+    permission = Device(Shadows, Read),
+    operation_id = "listShadowVersions",
+    tag = "shadows",
+    params(ShadowPath),
+    responses((status = 200, description = "The history", body = ShadowVersions), DeviceErrors)
+)]
+pub(super) async fn versions(
+    State(context): State<Context>,
+    PathParams(path): PathParams<ShadowPath>,
+) -> Result<Json<ShadowVersions>, Problem> {
+    let history = load(&context, &path).await?;
+    Ok(Json(ShadowVersions {
+        dropped: history.dropped,
+        items: history
+            .into_revisions()
+            .into_iter()
+            .map(Into::into)
+            .collect(),
+    }))
+}
+
+/// Restore an earlier desired state.
+///
+/// Replaces `desired` in a new version, and keeps `reported`. Creates the shadow again if it was deleted.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/devices/{id}/shadows/{name}/revert",
+    permission = Device(Shadows, Write),
+    audit = ("shadow", "change"),
+    operation_id = "revertShadow",
+    tag = "shadows",
+    params(ShadowPath, IfMatchHeader),
+    request_body = ShadowRevert,
+    responses(
+        (status = 200, description = "The state was restored", body = ShadowReverted,
+            headers(("ETag" = String, description = "The new version"))),
+        WriteErrors
+    )
+)]
+pub(super) async fn revert(
+    State(context): State<Context>,
+    PathParams(path): PathParams<ShadowPath>,
+    headers: HeaderMap,
+    body: Bytes,
+) -> Result<Response, Problem> {
+    let conditions = Preconditions::read(&headers)?;
+    let ShadowRevert { version } = body::parse_body(&headers, &body)?;
+    let wanted = find_state(load(&context, &path).await?, version)?;
+    let current = read(&context, &path).await?;
+    let current_version = current.as_ref().map(|current| current.version);
+    conditions.check(current_version)?;
+
+    let before = current.map(sections).transpose()?;
+    let desired = before
+        .as_ref()
+        .and_then(|before| before.get("desired")?.as_object());
+    let desired = desired.cloned().unwrap_or_default();
+    let audit = Change::patched(before.as_ref(), &as_state(difference(&desired, &wanted)));
+    let removed = field_changes(&desired, &wanted)
+        .into_iter()
+        .filter(|change| change.after.is_none())
+        .map(|change| change.pointer)
+        .collect();
+
+    let request = Request {
+        shadow: path.shadow(),
+        verb: Verb::Update,
+        payload: update_payload(
+            as_state(wanted),
+            current_version.filter(|_| !conditions.is_empty()),
+        ),
+        origin: Origin::Revert { version },
+    };
+    let reply = context.services.devices.shadow(&path.id, request).await?;
+    let WriteReply { version, warning } = decode_reply(reply, &path)?;
+
+    let reverted = ShadowReverted {
+        device: path.id.into(),
+        name: path.name.into(),
+        version,
+        removed,
+        warning,
+    };
+    let tag = [(header::ETAG, etag::for_version(version))];
+    Ok((Extension(audit), tag, Json(reverted)).into_response())
+}
+
+async fn load(context: &Context, path: &ShadowPath) -> Result<History, Problem> {
+    let fleet = &context.services.fleet;
+    fleet.shadow_history(&path.id, path.shadow()).await?.ok_or_else(|| {
+        Problem::new(Kind::Conflict)
+            .with_detail("the shadow history needs release 0.4 on every node, without `cluster.hold_release`")
+    })
+}
+
+fn find_state(history: History, version: u64) -> Result<JsonObject, Problem> {
+    let revisions = history.into_revisions();
+    if version == 0 && !revisions.is_empty() {
+        return Ok(JsonObject::default());
+    }
+    let found = revisions
+        .into_iter()
+        .find(|revision| revision.version == version);
+    found.map(|revision| revision.desired).ok_or_else(|| {
+        Problem::new(Kind::NotFound).with_detail(format!(
+            "version {version} is not in the history of this shadow: `umbel ctl shadow history` lists the versions that you can restore"
+        ))
+    })
+}
+
+fn as_state(desired: JsonObject) -> JsonObject {
+    JsonObject::from_iter([("desired".into(), json::Json::Object(desired))])
+}

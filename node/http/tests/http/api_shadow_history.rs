@@ -1,0 +1,196 @@
+//! The history of `desired`, undo, and the contracts of device types.
+
+use serde_json::{Value, json};
+use umbel_core::cluster::Release;
+
+use crate::support::{Api, JSON, MERGE, aws_as, call};
+
+const SHADOW: &str = "/api/v1/devices/oven/shadows/$classic";
+const VERSIONS: &str = "/api/v1/devices/oven/shadows/$classic/versions";
+const REVERT: &str = "/api/v1/devices/oven/shadows/$classic/revert";
+
+async fn oven() -> Api {
+    let api = Api::new().await;
+    api.node.add_device("oven", r#"{"type":"oven"}"#).await;
+    api
+}
+
+async fn declare(api: &Api, contract: Value) {
+    api.put_spec("types/oven", json!({"shadows": {"$classic": contract}}))
+        .await;
+}
+
+async fn set(api: &Api, section: &str, values: Value) -> Value {
+    let body = json!({section: values}).to_string();
+    api.send("PATCH", SHADOW, &[MERGE], &body).await.json()
+}
+
+async fn revert(api: &Api, version: u64) -> Value {
+    let body = json!({"version": version}).to_string();
+    api.send("POST", REVERT, &[JSON], &body).await.json()
+}
+
+async fn history(api: &Api) -> Value {
+    api.get(VERSIONS).await.json()["items"].take()
+}
+
+#[tokio::test]
+async fn a_revert_restores_desired_as_a_new_version_and_keeps_reported() {
+    let api = oven().await;
+    set(&api, "desired", json!({"heat": {"top": 21}})).await;
+    set(&api, "desired", json!({"heat": {"top": 35, "fan": 1}})).await;
+    set(&api, "reported", json!({"door": "open"})).await;
+    let stale = api
+        .send(
+            "POST",
+            REVERT,
+            &[JSON, ("if-match", "\"2\"")],
+            r#"{"version":1}"#,
+        )
+        .await;
+    assert_eq!(stale.status, 412);
+    assert_eq!(revert(&api, 3).await["status"], 404);
+
+    assert_eq!(revert(&api, 1).await["removed"], json!(["/heat/fan"]));
+    let shadow = api.get(SHADOW).await.json();
+    assert_eq!(shadow["desired"], json!({"heat": {"top": 21}}));
+    assert_eq!(shadow["reported"], json!({"door": "open"}));
+
+    let latest = history(&api).await[0].take();
+    assert_eq!(latest["version"], 4);
+    assert_eq!(latest["restored_from"], 1);
+    assert_eq!(latest["author"], json!({"kind": "user", "name": "local"}));
+    assert_eq!(
+        latest["changes"][1],
+        json!({"pointer": "/heat/top", "before": 35, "after": 21})
+    );
+}
+
+#[tokio::test]
+async fn a_deletion_and_the_first_change_can_be_undone() {
+    let api = oven().await;
+    set(&api, "desired", json!({"a": 1})).await;
+    api.send("DELETE", SHADOW, &[], "").await;
+    assert_eq!(history(&api).await[0]["deleted"], true);
+    for (version, desired) in [(1, json!({"a": 1})), (0, json!({}))] {
+        revert(&api, version).await;
+        assert_eq!(api.get(SHADOW).await.json()["desired"], desired);
+    }
+}
+
+#[tokio::test]
+async fn a_successor_sees_no_history() {
+    for queries in [&[""][..], &["?shadows=true"], &["", "?shadows=true"]] {
+        let api = oven().await;
+        set(&api, "desired", json!({"a": 1})).await;
+        assert_eq!(history(&api).await[0]["version"], 1);
+        for query in queries {
+            api.send("DELETE", &format!("/api/v1/devices/oven{query}"), &[], "")
+                .await;
+        }
+        api.node.add_device("oven", "{}").await;
+        assert_eq!(history(&api).await, json!([]), "{queries:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_history_starts_with_the_state_before_the_upgrade() {
+    let api = oven().await;
+    api.node.cluster.nodes.set_oldest_release(Release::V0_3);
+    set(&api, "desired", json!({"a": 1})).await;
+    api.get(VERSIONS).await.assert_problem(409, "conflict");
+
+    api.node.cluster.nodes.set_oldest_release(Release::V0_4);
+    set(&api, "desired", json!({"a": 2})).await;
+    assert_eq!(
+        history(&api).await[1],
+        json!({"version": 1, "desired": {"a": 1}, "deleted": false, "changes": [], "status": "none"})
+    );
+}
+
+#[tokio::test]
+async fn a_schema_rejects_only_changed_fields_and_names_them() {
+    let api = oven().await;
+    set(&api, "desired", json!({"a": 9, "old": 1})).await;
+    let properties = json!({"a": {"maximum": 5}, "b": {"required": ["c"]}});
+    let schema = json!({"properties": properties, "additionalProperties": false});
+    declare(&api, json!({"desired": schema})).await;
+    let contract = api.get(&format!("{SHADOW}/contract")).await.json();
+    assert_eq!(contract["desired"], schema);
+
+    for (field, value) in [("a", json!(6)), ("b", json!({"d": 1})), ("old", json!(2))] {
+        let problem = set(&api, "desired", json!({field: value})).await;
+        assert_eq!(
+            problem["errors"][0]["pointer"],
+            format!("#/desired/{field}")
+        );
+    }
+    assert_eq!(
+        set(&api, "desired", json!({"b": {"c": 1}})).await["version"],
+        2
+    );
+    assert_eq!(
+        set(&api, "desired", json!({"a": 5, "b": {"c": null}})).await["version"],
+        3
+    );
+    assert_eq!(set(&api, "reported", json!({"a": 9})).await["version"], 4);
+    assert_eq!(revert(&api, 1).await["errors"][0]["code"], "schema");
+}
+
+#[tokio::test]
+async fn a_warning_shows_in_the_response_and_the_history() {
+    let api = oven().await;
+    let schema = json!({"properties": {"a": {"maximum": 5}}});
+    declare(&api, json!({"desired": schema, "validation": "warn"})).await;
+    let warning = json!({"pointer": "/a", "detail": "must be at most 5"});
+    assert_eq!(
+        set(&api, "desired", json!({"a": 6})).await["warning"],
+        warning
+    );
+    assert_eq!(history(&api).await[0]["warning"], warning);
+}
+
+#[tokio::test]
+async fn a_type_reserves_reported_and_http_keeps_metadata() {
+    let api = oven().await;
+    declare(&api, json!({"reported_by": "device", "metadata": false})).await;
+    let report = r#"{"state":{"reported":{"a":1}}}"#;
+    let accepted = call(
+        &aws_as("oven", &api.node),
+        "POST",
+        "/things/oven/shadow",
+        &[],
+        report,
+    )
+    .await;
+    assert!(accepted.json()["metadata"]["reported"].is_object());
+
+    for values in [json!({"a": 2}), Value::Null] {
+        assert_eq!(set(&api, "reported", values).await["status"], 403);
+    }
+    assert_eq!(set(&api, "desired", json!({"a": 2})).await["version"], 2);
+    assert!(api.get(SHADOW).await.json()["metadata"]["desired"].is_object());
+}
+
+#[tokio::test]
+async fn an_invalid_contract_is_rejected_with_its_location() {
+    let api = Api::new().await;
+    for (shadows, location) in [
+        (json!({"a!": {}}), "a!"),
+        (json!({"a": {"validation": "off"}}), "a/validation"),
+        (
+            json!({"a": {"desired": {"maximun": 1}}}),
+            "a/desired/maximun",
+        ),
+    ] {
+        let body = json!({"spec": {"shadows": shadows}}).to_string();
+        let problem = api
+            .send("PUT", "/api/v1/types/oven", &[JSON], &body)
+            .await
+            .json();
+        assert_eq!(
+            problem["errors"][0]["pointer"],
+            format!("#/spec/shadows/{location}")
+        );
+    }
+}
