@@ -244,7 +244,9 @@ async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
         denied,
         denied,
         denied,
+        denied,
         (503, not),
+        denied,
         denied,
         denied,
         denied,
@@ -256,7 +258,7 @@ async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
     let shown = ctl(&url, &["status"]).await.expect("ready").out;
     for part in [
         "storage  ok",
-        "nodes    UNKNOWN",
+        "nodes     UNKNOWN",
         "warning: a certificate ended",
     ] {
         assert!(shown.contains(part), "{shown}");
