@@ -119,7 +119,7 @@ fn update(
         .as_ref()
         == Some(&attempt);
     let running = || call(&handlers.version).flatten();
-    if !was_started && running()? != firmware.version {
+    if !was_started && !is_same_version(&running()?, &firmware.version) {
         download(shared, &firmware).map_err(|error| format!("the download failed: {error}"))?;
         // The server rejects this update if the job was canceled during the download.
         let status = shadow::with_token(
@@ -144,7 +144,7 @@ fn update(
     let mut polls = shared.settings.confirm_within.as_secs();
     loop {
         match running() {
-            Ok(version) if version == firmware.version => return Ok(version),
+            Ok(version) if is_same_version(&version, &firmware.version) => return Ok(version),
             other if polls == 0 || !shared.sleep(POLL_INTERVAL) => {
                 return Err(format!(
                     "the device runs version {} after the installation of {}",
@@ -154,6 +154,39 @@ fn update(
             _ => polls -= 1,
         }
     }
+}
+
+/// Applies the server's rule: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
+fn is_same_version(one: &str, other: &str) -> bool {
+    version_parts(one) == version_parts(other)
+        && one.split('+').skip(1).eq(other.split('+').skip(1))
+}
+
+/// Splits a version into runs of letters and of digits. Leading zeros are removed, so the number 0 is an empty part.
+fn version_parts(version: &str) -> Vec<Vec<u8>> {
+    let release = version
+        .split('+')
+        .next()
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let mut parts: Vec<Vec<u8>> = release
+        .trim_start_matches('v')
+        .split(['.', '-', '_', ' '])
+        .flat_map(|word| {
+            word.as_bytes()
+                .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
+        })
+        .map(|part| {
+            part.iter()
+                .copied()
+                .skip_while(|byte| *byte == b'0')
+                .collect()
+        })
+        .collect();
+    while parts.last().is_some_and(Vec::is_empty) {
+        parts.pop();
+    }
+    parts
 }
 
 fn download(shared: &Shared, firmware: &Firmware) -> io::Result<()> {
@@ -291,6 +324,16 @@ fn sha256(file: &mut File) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn spellings_of_one_version_are_equal() {
+        for same in ["2.1", "2.1.0", "V2.01"] {
+            assert!(is_same_version("2.1", same), "{same}");
+        }
+        for other in ["2.10", "2.0.1", "2.1-rc1", "2.1+7", ""] {
+            assert!(!is_same_version("2.1", other), "{other}");
+        }
+    }
 
     #[test]
     fn blocks_follow_the_speed_of_the_link_and_stay_aligned() {
