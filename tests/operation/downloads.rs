@@ -90,6 +90,11 @@ fn a_signed_url_works_on_each_listener_with_any_certificate_and_outside_the_rate
     let job = receive(&mut door);
     let url = job["execution"]["jobDocument"]["url"].as_str().unwrap();
     let path = url.replace("https://fleet/api/v1/", "") + "&attempt=1";
+    let (prefix, signature) = url.split_once("&signature=").unwrap();
+    assert!(
+        !prefix.contains('&') && signature.len() == 64,
+        "longer than in 0.3: {url}"
+    );
 
     let foreign = tempfile::tempdir().unwrap();
     TestCa::create(foreign.path()).issue("door");
@@ -106,8 +111,11 @@ fn a_signed_url_works_on_each_listener_with_any_certificate_and_outside_the_rate
         for _ in 0..10 {
             assert_eq!(get(&path).text(), image(), "{listener}");
         }
-        assert_eq!(get(&path.replace("=door", "=other")).status, 403);
-        assert_eq!(get(&path.replace("&for_device=door", "")).status, 403);
+        // These parts are the device's tag and the end of the HMAC.
+        for part in [signature.get(..16), signature.get(48..)] {
+            let altered = path.replace(part.unwrap(), &"0".repeat(16));
+            assert_eq!(get(&altered).status, 403);
+        }
     }
 
     // The foreign certificate passes the handshake, but identifies no device.
@@ -128,19 +136,23 @@ fn a_signed_url_works_on_each_listener_with_any_certificate_and_outside_the_rate
 #[test]
 fn a_stream_serves_only_the_device_types_of_its_artifact() {
     let (node, mut door) = start();
-    let mut request = |operation: &str| {
+    let mut request = |operation: &str, block: u32| {
         door.publish(
             &format!("$aws/things/door/streams/v2/{operation}/json"),
-            r#"{"f":0,"l":256,"n":1}"#,
+            &json!({"f": 0, "l": 256, "n": 1, "o": block}).to_string(),
         );
         receive(&mut door)
     };
-    assert_eq!(request("get")["l"], 256);
+    assert_eq!(request("get", 0)["l"], 256);
+
+    // A running download uses the cached type.
+    put(&node, "devices/door", &json!({"type": "lamp"}));
+    assert_eq!(request("get", 1)["l"], 256);
 
     for attributes in [json!({"type": "camera"}), json!({})] {
         put(&node, "devices/door", &attributes);
-        for operation in ["get", "describe"] {
-            assert_eq!(request(operation)["o"], "Unauthorized");
+        for (operation, block) in [("get", 0), ("get", 1), ("describe", 0)] {
+            assert_eq!(request(operation, block)["o"], "Unauthorized");
         }
     }
 }

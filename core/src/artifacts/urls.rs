@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use crate::{
-    ids::{DeviceId, Name},
+    ids::Name,
     json::truncate_for_display,
     time::{parse_span, span_text},
 };
@@ -44,8 +44,6 @@ pub struct SignedPath {
     pub artifact: Name,
     /// Unix time.
     pub expires: u64,
-    /// The device whose quota the download uses. Since 0.4.
-    pub device: Option<DeviceId>,
     /// Hexadecimal.
     pub signature: String,
 }
@@ -55,28 +53,19 @@ impl SignedPath {
     fn parse(text: &str) -> Option<(Self, &str)> {
         let (name, rest) = text.split_once("/download?expires=")?;
         let (expires, rest) = rest.split_once("&signature=")?;
-        let (expires, device) = match expires.split_once("&for_device=") {
-            Some((expires, device)) => (expires, Some(DeviceId::parse(device).ok()?)),
-            None => (expires, None),
-        };
         let (signature, rest) = rest.split_at_checked(SIGNATURE_DIGITS)?;
         let path = Self {
             artifact: Name::parse(name).ok()?,
             expires: expires.parse().ok()?,
-            device,
             signature: signature.to_owned(),
         };
         Some((path, rest))
     }
 
     pub fn to_text(&self) -> String {
-        let device = self.device.as_ref().map(|id| format!("&for_device={id}"));
         format!(
-            "{PATH_PREFIX}{}/download?expires={}{}&signature={}",
-            self.artifact,
-            self.expires,
-            device.unwrap_or_default(),
-            self.signature
+            "{PATH_PREFIX}{}/download?expires={}&signature={}",
+            self.artifact, self.expires, self.signature
         )
     }
 }
@@ -171,7 +160,6 @@ mod tests {
         let path = SignedPath {
             artifact: Name::parse(artifact).unwrap(),
             expires,
-            device: DeviceId::parse("door:1").ok(),
             signature: "0".repeat(SIGNATURE_DIGITS),
         };
         path.to_text()

@@ -3,7 +3,7 @@
 //! A valid URL identifies its caller before the common middleware runs. A download therefore uses neither the request
 //! slots of the API nor the limits of its address. A request with an invalid URL uses both.
 
-use std::{ops::Range, sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc};
 
 use axum::{
     Extension, Router,
@@ -14,113 +14,23 @@ use axum::{
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
-use umbel_actors::LoadShedder;
 use umbel_core::{
     artifacts::{Artifact, urls::SignedPath},
-    ids::{DeviceId, Name},
-    overload::Cause,
-    quota::Quota,
+    ids::Name,
 };
-use umbel_services::{
-    access::{Requester, Reserve, Share, Shares, address_key},
-    artifacts::ArtifactStore,
-};
+use umbel_services::artifacts::ArtifactStore;
 
 use crate::{
     api::respond_with,
+    download_slots::{Holder, Slot, Slots},
     limits::Limits,
     problem::{Kind, Problem},
-    server::{ClientAddress, ConnectionHandle},
+    server::ConnectionHandle,
 };
 
 pub(crate) const PATH: &str = "/api/v1/artifacts/{name}/download";
 
 const CHUNK_BYTES: u64 = 64 << 10;
-/// Concurrent downloads of one listener. They leave most of its connections to the API.
-const DOWNLOADS_MAX: usize = 256;
-/// Multiplies the quota for a URL without a device, which many devices at one address may share.
-const SHARED_URL_FACTOR: usize = 8;
-/// Small ranges free their slots quickly, so a short wait avoids most rejections.
-const SLOT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The download slots of one listener.
-struct Slots {
-    all: Arc<Semaphore>,
-    devices: Shares,
-    shared_urls: Shares,
-    shedder: LoadShedder,
-}
-
-struct Slot {
-    _share: Share,
-    _permit: OwnedSemaphorePermit,
-}
-
-/// The owner of a download quota.
-#[derive(Clone)]
-struct Holder {
-    requester: Requester,
-    is_device: bool,
-}
-
-impl Holder {
-    fn new(path: &SignedPath, address: Option<&ClientAddress>) -> Self {
-        let name = if let Some(device) = &path.device {
-            format!("the download URL of {device}")
-        } else {
-            let address = address.map(|ClientAddress(ip)| address_key(*ip));
-            format!(
-                "the download URL {}/{} at {}",
-                path.artifact,
-                path.expires,
-                address.unwrap_or_default()
-            )
-        };
-        Self {
-            requester: Requester {
-                name: Some(name.into()),
-                reserve: Reserve::None,
-            },
-            is_device: path.device.is_some(),
-        }
-    }
-}
-
-impl Slots {
-    fn new(limits: &Limits) -> Self {
-        let total = DOWNLOADS_MAX.min(limits.connections_max.div_ceil(2));
-        let shares = |quota: usize| Shares::new(Quota::Downloads, quota.min(total.div_ceil(2)));
-        Self {
-            all: Arc::new(Semaphore::new(total)),
-            devices: shares(limits.quotas.downloads),
-            shared_urls: shares(limits.quotas.downloads.saturating_mul(SHARED_URL_FACTOR)),
-            shedder: limits.shedder.clone(),
-        }
-    }
-
-    async fn acquire(&self, holder: &Holder) -> Result<Slot, Problem> {
-        let shares = if holder.is_device {
-            &self.devices
-        } else {
-            &self.shared_urls
-        };
-        let share = shares.wait(&holder.requester).await?;
-        let Ok(Ok(permit)) = timeout(SLOT_TIMEOUT, Arc::clone(&self.all).acquire_owned()).await
-        else {
-            self.shedder.record(Cause::HttpLimit, 1);
-            return Err(Problem::new(Kind::Overloaded)
-                .with_detail("this node serves too many downloads: retry"));
-        };
-        Ok(Slot {
-            _share: share,
-            _permit: permit,
-        })
-    }
-}
 
 struct Listener {
     store: Arc<ArtifactStore>,
@@ -152,14 +62,14 @@ pub(crate) fn with_verification(
 async fn verify(State(listener): State<Arc<Listener>>, request: Request) -> Request {
     let (mut parts, body) = request.into_parts();
     if let Some(path) = signed_path(&mut parts).await
-        && let Some(artifact) = listener.store.verify(&path)
+        && let Some(url) = listener.store.verify(&path)
     {
-        let holder = Holder::new(&path, parts.extensions.get());
+        let holder = Holder::new(&path, url.device, parts.extensions.get());
         let connection = parts.extensions.get::<ConnectionHandle>().cloned();
         parts.extensions.insert(holder.requester.clone());
         parts.extensions.insert(Download {
             listener,
-            artifact,
+            artifact: url.artifact,
             holder,
             connection,
         });
@@ -182,7 +92,6 @@ async fn signed_path(request: &mut Parts) -> Option<SignedPath> {
     Some(SignedPath {
         artifact: Name::parse(&name).ok()?,
         expires: parameter("expires")?.parse().ok()?,
-        device: parameter("for_device").and_then(|id| DeviceId::parse(&id).ok()),
         signature: parameter("signature")?.into_owned(),
     })
 }
@@ -195,7 +104,11 @@ pub(crate) async fn serve(
         Problem::new(Kind::Forbidden)
             .with_detail("the URL is invalid or has expired: request the job again for a new one")
     })?;
-    let slot = download.listener.slots.acquire(&download.holder).await?;
+    let slot = download
+        .listener
+        .slots
+        .acquire(&download.holder, download.connection.clone())
+        .await?;
     if !download.listener.store.has(&download.artifact).await {
         return Err(Problem::new(Kind::Overloaded)
             .with_detail("this node does not have the file yet: retry"));
@@ -206,7 +119,7 @@ pub(crate) async fn serve(
         let transfer = Transfer {
             download,
             remaining,
-            _slot: slot,
+            slot,
         };
         stream::try_unfold(transfer, Transfer::next_chunk).boxed()
     };
@@ -217,7 +130,7 @@ pub(crate) async fn serve(
 struct Transfer {
     download: Download,
     remaining: Range<u64>,
-    _slot: Slot,
+    slot: Arc<Slot>,
 }
 
 impl Transfer {
@@ -227,6 +140,7 @@ impl Transfer {
         }
         let part = self.remaining.start..self.remaining.end.min(self.remaining.start + CHUNK_BYTES);
         self.remaining.start = part.end;
+        self.slot.record_progress();
         if let Some(connection) = &self.download.connection {
             connection.read_allowance().add(part.end - part.start);
         }
@@ -249,37 +163,5 @@ impl Drop for Transfer {
         if let Some(connection) = &self.download.connection {
             connection.set_idle(true);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn holder(device: Option<&str>, expires: u64) -> Holder {
-        let path = SignedPath {
-            artifact: Name::parse("v2").unwrap(),
-            expires,
-            device: device.map(|id| DeviceId::parse(id).unwrap()),
-            signature: String::new(),
-        };
-        Holder::new(&path, Some(&ClientAddress([192, 0, 2, 1].into())))
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn one_device_or_url_leaves_slots_for_others_at_its_address() {
-        let slots = Slots::new(&Limits::default());
-        let mut taken = Vec::new();
-        for (device, expected) in [(Some("a"), 8), (None, 72), (Some("b"), 80)] {
-            while let Ok(slot) = slots.acquire(&holder(device, 1)).await {
-                taken.push(slot);
-            }
-            assert_eq!(taken.len(), expected);
-        }
-
-        let renewed = holder(Some("a"), 2);
-        assert!(slots.acquire(&renewed).await.is_err());
-        drop(taken);
-        assert!(slots.acquire(&renewed).await.is_ok());
     }
 }

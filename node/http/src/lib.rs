@@ -11,6 +11,7 @@ mod aws;
 pub mod camera_port;
 mod console;
 mod cursor;
+mod download_slots;
 mod downloads;
 mod etag;
 pub mod f2_certificates;

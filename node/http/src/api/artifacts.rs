@@ -277,8 +277,6 @@ async fn create_url(
 struct Signed {
     /// The end of the URL's validity, as Unix time.
     expires: Option<String>,
-    /// The device whose job has the URL. The download uses its quota.
-    for_device: Option<String>,
     /// The signature of the URL.
     signature: Option<String>,
 }

@@ -165,8 +165,18 @@ impl ConnectionHandle {
         self.0.signals.retired.notified().await;
     }
 
+    /// Closes the connection without finishing its response.
+    pub(crate) fn evict(&self) {
+        self.0.signals.evicted.notify_one();
+    }
+
+    #[cfg(test)]
+    pub(crate) fn detached() -> Self {
+        ConnectionTable::default().add(0, "")
+    }
+
     /// Resolves when the connection has to close.
-    pub(super) async fn evicted(&self) {
+    pub(crate) async fn evicted(&self) {
         self.0.signals.evicted.notified().await;
     }
 

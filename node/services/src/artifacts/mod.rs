@@ -3,8 +3,10 @@
 pub(crate) mod availability;
 mod files;
 pub(crate) mod replication;
+mod signature;
 pub(crate) mod status;
 mod streams;
+mod type_cache;
 mod verification;
 
 use std::{
@@ -31,7 +33,13 @@ use umbel_core::{
 };
 use umbel_mqtt::broker::{Broker, extensions::Artifacts};
 
-pub use self::{files::Files, replication::start, status::ArtifactStatus};
+use self::signature::UrlSigner;
+pub use self::{
+    files::Files,
+    replication::start,
+    signature::{DeviceTag, VerifiedUrl},
+    status::ArtifactStatus,
+};
 use crate::{certificates::Vault, identity::AccessControl};
 
 pub struct ArtifactStore {
@@ -39,6 +47,7 @@ pub struct ArtifactStore {
     stream_requests: parking_lot::Mutex<streams::RequestQueues>,
     /// Looks up the types of devices.
     access: OnceLock<Weak<AccessControl>>,
+    device_types: parking_lot::Mutex<type_cache::TypeCache>,
     fetching: tokio::sync::Mutex<()>,
     availability: parking_lot::Mutex<Availability>,
     /// Signals an upload through this node. The upload of a lost file does not change the catalog.
@@ -59,6 +68,7 @@ impl ArtifactStore {
         Arc::new(Self {
             files: Files::new(data_dir),
             access: OnceLock::new(),
+            device_types: parking_lot::Mutex::default(),
             stream_requests: parking_lot::Mutex::new(streams::RequestQueues::new()),
             fetching: tokio::sync::Mutex::default(),
             availability: parking_lot::Mutex::default(),
@@ -98,56 +108,49 @@ impl ArtifactStore {
         self.files.is_intact(&artifact.sha256, artifact.size).await
     }
 
-    /// Returns an artifact, and the key and text of its URL's signature. A URL is not valid for a later file of the same name.
-    fn signing_input(&self, path: &SignedPath) -> Option<(Artifact, hmac::Key, String)> {
-        let artifact = self.catalog().artifact(&path.artifact)?;
+    /// The signed text has the digest, so a URL is not valid for a later file of the same name.
+    fn signer(&self, name: &Name, expires: u64) -> Option<UrlSigner> {
+        let artifact = self.catalog().artifact(name)?;
         let secret = Vault::known_sealing_key(self.catalog.upgrade()?.as_ref())?;
-        let mut text = format!(
-            "artifact download {} {} {}",
-            path.artifact,
-            hex::encode(artifact.sha256),
-            path.expires
-        );
-        if let Some(device) = &path.device {
-            text.extend([" ", device.as_str()]);
-        }
-        Some((
+        let digest = hex::encode(artifact.sha256);
+        Some(UrlSigner {
             artifact,
-            hmac::Key::new(hmac::HMAC_SHA256, secret.expose()),
-            text,
-        ))
+            key: hmac::Key::new(hmac::HMAC_SHA256, secret.expose()),
+            text: format!("artifact download {name} {digest} {expires}"),
+        })
     }
 
     /// Returns the path and query of a download URL that names no device.
     pub fn sign(&self, name: &Name, until: Timestamp) -> Option<String> {
-        self.sign_for(name, until, None)
+        self.sign_for(name, until, |_| None)
     }
 
-    fn sign_for(&self, name: &Name, until: Timestamp, device: Option<&DeviceId>) -> Option<String> {
+    fn sign_for(
+        &self,
+        name: &Name,
+        until: Timestamp,
+        device: impl FnOnce(&UrlSigner) -> Option<DeviceTag>,
+    ) -> Option<String> {
         // A node of release 0.3 rejects a URL that names a device.
         let is_supported = self.broker.upgrade()?.oldest_release() >= Release::V0_4;
-        let mut path = SignedPath {
+        let signer = self.signer(name, until.seconds())?;
+        let path = SignedPath {
             artifact: name.clone(),
             expires: until.seconds(),
-            device: device.filter(|_| is_supported).cloned(),
-            signature: String::new(),
+            signature: hex::encode(signer.sign(device(&signer).filter(|_| is_supported))),
         };
-        let (_, key, text) = self.signing_input(&path)?;
-        path.signature = hex::encode(hmac::sign(&key, text.as_bytes()));
         Some(path.to_text())
     }
 
-    /// Returns the artifact of a URL that is valid now.
-    pub fn verify(&self, path: &SignedPath) -> Option<Artifact> {
+    /// Returns `None` unless the URL is valid now.
+    pub fn verify(&self, path: &SignedPath) -> Option<VerifiedUrl> {
         self.verify_signature(path)
             .filter(|_| self.clock.shared().seconds() < path.expires)
     }
 
-    fn verify_signature(&self, path: &SignedPath) -> Option<Artifact> {
-        let (artifact, key, text) = self.signing_input(path)?;
-        hmac::verify(&key, text.as_bytes(), &hex::decode(&path.signature).ok()?)
-            .ok()
-            .map(|()| artifact)
+    fn verify_signature(&self, path: &SignedPath) -> Option<VerifiedUrl> {
+        self.signer(&path.artifact, path.expires)?
+            .verify(&hex::decode(&path.signature).ok()?)
     }
 }
 
@@ -162,19 +165,21 @@ impl Artifacts for ArtifactStore {
 
     fn fill_urls(&self, document: &str, device: &DeviceId) -> Option<String> {
         urls::fill(document, |name, lifetime| {
-            self.sign_for(name, self.clock.shared() + lifetime, Some(device))
+            self.sign_for(name, self.clock.shared() + lifetime, |signer| {
+                signer.tag(device)
+            })
         })
     }
 
     fn renew_urls(&self, document: &str, signed_at: Timestamp) -> String {
         urls::renew(document, |path| {
             // The signature covers the digest, so a renewed URL never leads to another file.
-            self.verify_signature(path)?;
+            let url = self.verify_signature(path)?;
             let expiry = Timestamp::from_millis(path.expires.saturating_mul(1_000));
             self.sign_for(
                 &path.artifact,
                 expiry + self.clock.shared().since(signed_at),
-                path.device.as_ref(),
+                |_| url.device,
             )
         })
     }

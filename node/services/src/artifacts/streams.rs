@@ -132,13 +132,18 @@ impl ArtifactStore {
     async fn serve(&self, client: &ClientId, request: &Request) -> Result<(), Rejection> {
         let name = request.stream.parse().map_err(|_invalid| NOT_FOUND)?;
         let artifact = self.catalog().artifact(&name).ok_or(NOT_FOUND)?;
-        self.check_type(&artifact, request).await?;
         if request.is_describe {
+            self.check_type(&artifact, request).await?;
             self.respond(client, request.description(&artifact));
             return Ok(());
         }
 
         let (indexes, ranges): (Vec<_>, _) = request.blocks(artifact.size)?.into_iter().unzip();
+        // The start of a download always uses the current type.
+        if indexes.contains(&0) || !self.allows_cached_type(&artifact, request) {
+            self.check_type(&artifact, request).await?;
+        }
+
         let blocks = self
             .files
             .read(&artifact.sha256, ranges)
@@ -150,6 +155,11 @@ impl ArtifactStore {
             }
         }
         Ok(())
+    }
+
+    fn allows_cached_type(&self, artifact: &Artifact, request: &Request) -> bool {
+        let cache = self.device_types.lock();
+        artifact.allows_type(request.device.as_ref().and_then(|device| cache.get(device)))
     }
 
     async fn check_type(&self, artifact: &Artifact, request: &Request) -> Result<(), Rejection> {
@@ -166,6 +176,9 @@ impl ArtifactStore {
             .registered_type(device)
             .await
             .map_err(|_unreachable| UNKNOWN_TYPE)?;
+        self.device_types
+            .lock()
+            .insert(device.clone(), device_type.clone());
         artifact
             .allows_type(device_type.as_deref())
             .then_some(())
