@@ -8,7 +8,7 @@ use umbel_core::{
     rollouts::{Availability, Rollouts, State},
 };
 
-use super::replication::ReadArtifact;
+use super::{replication::ReadArtifact, status::ListArtifactFiles};
 use crate::{certificates::Vault as _, cluster::ClusterService};
 
 /// Short, because changes of rollouts wait for the probe while this node lacks a file.
@@ -64,6 +64,22 @@ pub(super) async fn is_available(cluster: &ClusterService, artifact: &Artifact) 
     {
         return true;
     }
+
+    // Unlike a read, the listing does not wait for a verification.
+    if cluster.supports::<ListArtifactFiles>() {
+        let peers = cluster
+            .call_peers(ListArtifactFiles, PROBE_TIMEOUT)
+            .await
+            .by_node;
+        if peers
+            .iter()
+            .any(|(_, digests)| digests.contains(&artifact.sha256))
+        {
+            return true;
+        }
+    }
+
+    // A peer does not list the file if it runs release 0.3, or if its catalog is stale.
     let last_byte = ReadArtifact {
         digest: artifact.sha256,
         offset: artifact.size - 1,

@@ -103,6 +103,16 @@ impl NodeRpc for FetchArtifact {
     type Reply = bool;
 
     async fn handle(self, cluster: &ClusterService) -> Result<bool, String> {
+        // A touch stalls downloads until the file is verified again, and only an unused file needs it.
+        let is_used = cluster
+            .0
+            .artifacts
+            .all()
+            .iter()
+            .any(|artifact| artifact.sha256 == self.digest);
+        if is_used {
+            return self.fetch(cluster).await.map(|()| true);
+        }
         match cluster.0.artifacts.files.touch(&self.digest).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
             _ => self.fetch(cluster).await.map(|()| true),
@@ -113,6 +123,11 @@ impl NodeRpc for FetchArtifact {
 impl FetchArtifact {
     pub(crate) async fn fetch(self, cluster: &ClusterService) -> Result<(), String> {
         let (Self { digest, size }, store) = (self, &cluster.0.artifacts);
+        // The lock may be held for the long fetch of another file.
+        if store.files.is_intact(&digest, size).await {
+            return Ok(());
+        }
+
         let _turn = store.fetching.lock().await;
         if store.files.is_intact(&digest, size).await {
             return Ok(());
