@@ -107,6 +107,17 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Makes an accepted version the baseline. A site may lack the older rollout that explains the change.
+    pub(super) fn refresh_baseline(&self, execution: &mut Execution) -> ReadResult {
+        if execution.status == Status::Queued
+            && let Some(record) = self.record_to_check(&execution.key)?
+            && self.find_skip(execution, &record)?.is_none()
+        {
+            self.expect_version(execution, running_version(&record));
+        }
+        Ok(())
+    }
+
     /// Prepares a new execution. An early skip keeps the device out of the sizes of the stages.
     pub(super) fn check_new_target(&self, execution: &mut Execution) -> ReadResult {
         let Some(record) = self.record_to_check(&execution.key)? else {
@@ -257,7 +268,12 @@ impl<'a> Batch<'a> {
     /// Whether `other` is the user's later decision. Mirrors arrive in any order, so only the cloud compares them.
     fn is_newer(&self, other: Option<&Rollout>, key: &Key) -> bool {
         other.zip(self.rollout(key)).is_some_and(|(other, own)| {
-            other.id() > own.id() && !(other.status.is_mirror && own.status.is_mirror)
+            match (other.status.is_mirror, own.status.is_mirror) {
+                (true, true) => false,
+                (false, false) => other.id() > own.id(),
+                // The ID of a mirror only shows when it arrived.
+                _ => (other.status.created_at, other.id()) > (own.status.created_at, own.id()),
+            }
         })
     }
 
@@ -291,7 +307,7 @@ impl<'a> Batch<'a> {
             return Ok(None);
         }
         if !firmware.has_version(Some(running)) {
-            for (_, newer) in self.context.rollouts.by_id.after(Some(&rollout.id())) {
+            for newer in self.context.rollouts.iter() {
                 if self.is_newer(Some(newer), key)
                     && let Some(update) = self.update_to(running, newer, key)?
                     && (update.number > 0 || is_rollback(&update, newer, firmware))

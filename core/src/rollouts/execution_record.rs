@@ -162,7 +162,7 @@ pub struct Execution {
     pub code: Option<String>,
     /// `statusDetails` of a job.
     pub details: Details,
-    /// `result` of a command: a JSON object, with bytes in base64.
+    /// `result` of a command: a JSON object, with bytes in base64. For a job of a mirror, the cloud's release time.
     pub result: Option<String>,
     /// The state at release: a version, an undo patch or certificate IDs. For a profile command,
     /// the published payload. For firmware, the version that the device is expected to run, or an

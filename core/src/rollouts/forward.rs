@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{
     batch::{Batch, ReadResult},
-    execution_record::{Delivery, Execution, Invocation, Task},
+    execution_record::{Delivery, Details, Execution, Invocation, Task},
     execution_status::Status,
     site::SiteReport,
 };
@@ -76,12 +76,12 @@ impl Batch<'_> {
         execution: &mut Execution,
         record: Option<&DeviceRecord>,
     ) -> ReadResult<bool> {
-        if execution.is_fetched() {
-            return Ok(true);
-        }
         if matches!(execution.task, Task::Job(_)) {
             self.forward_job(execution, record);
             return Ok(execution.site().is_some());
+        }
+        if execution.is_fetched() {
+            return Ok(true);
         }
         let site = record.and_then(DeviceRecord::remote_site);
         let is_due = execution.is_command()
@@ -175,6 +175,15 @@ impl Batch<'_> {
             .reason
             .or_else(|| reason.filter(|_| report.status == Status::Canceled));
         (execution.code, execution.result) = (report.code, report.result);
+        // The result of a job holds its final `statusDetails`, which must not replace the forwarding state.
+        if execution.is_forwarded_job()
+            && let Some(result) = execution.result.take()
+        {
+            let mut details: Details = serde_json::from_str(&result).unwrap_or_default();
+            details.remove(CANCEL);
+            details.append(&mut execution.details);
+            execution.details = details;
+        }
         // The site does the waiting.
         if execution.job_wait().is_some() {
             execution.code = None;

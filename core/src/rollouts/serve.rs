@@ -114,7 +114,7 @@ impl Batch<'_> {
             },
             Request::FetchJobsForSite(site) => {
                 return Ok(Reply {
-                    executions: self.fetch_jobs_for_site(device, &site),
+                    executions: self.fetch_jobs_for_site(device, &site)?,
                     document: None,
                 });
             },

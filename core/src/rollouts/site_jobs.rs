@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use super::{
     Rollout, State,
     batch::{Batch, ReadResult},
-    eligibility::running_version,
     execution_record::{Execution, JobWait, Key},
     execution_status::Status,
     forward::{CANCEL, REPORT_GRACE, SITE},
@@ -23,8 +22,13 @@ use crate::{
     cluster::Release,
     device::DeviceRecord,
     ids::{ClientId, Name},
+    json::JsonObject,
+    message::Command,
     time::Timestamp,
 };
+
+/// The annotation of a mirror that has the creation time of the cloud's rollout, in Unix milliseconds.
+const CLOUD_CREATED_AT: &str = "cloud_created_at";
 
 /// An open job of the cloud. Part of the site link's wire format since release 0.4.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +48,8 @@ pub struct SiteJob {
     is_canceled: bool,
     /// Time left for the device to start.
     expires: Option<Duration>,
+    /// The version that the cloud expects the device to run.
+    before: Option<String>,
 }
 
 impl SiteJob {
@@ -67,7 +73,21 @@ impl SiteJob {
             expires: execution
                 .deadline
                 .map(|at| at.since(now).saturating_sub(extension)),
+            before: execution.before.clone(),
         }
+    }
+
+    /// Identifies the attempt in [`Execution::result`] at the site. A restored cloud repeats attempt numbers.
+    fn attempt_marker(&self) -> String {
+        json!({"cloud_queued_at": self.queued_at.millis()}).to_string()
+    }
+
+    /// An open execution continues as the repeated attempt, because the device may be installing.
+    fn is_same_attempt(&self, local: &Execution) -> bool {
+        local.number == self.number
+            && (local.status.is_open()
+                || self.confirmed.is_some()
+                || local.result == Some(self.attempt_marker()))
     }
 
     /// Whether the site starts the job, if it has no execution for it.
@@ -84,8 +104,10 @@ impl SiteJob {
                     .job_wait()
                     .map(JobWait::reason)
                     .or(local.reason.as_deref());
+                let details = (!local.status.is_open()).then(|| json!(local.details).to_string());
                 SiteReport {
                     code: local.code.clone(),
+                    result: details.filter(|details| details.len() <= Command::BYTES_MAX),
                     ..self.report_status(local.status, reason)
                 }
             },
@@ -111,14 +133,14 @@ impl SiteJob {
         }
     }
 
-    /// Skips the device, because its site cannot run jobs of the cloud.
+    /// Rejects the job for a site that cannot run it. A skip would let the rollout succeed without this site.
     pub fn unsupported(&self, site: &str) -> SiteReport {
         let reason = format!(
             "the site `{site}` cannot receive firmware: upgrade all its nodes to release 0.4, or start the rollout at the site"
         );
         SiteReport {
             code: Some("SITE_TOO_OLD".to_owned()),
-            ..self.report_status(Status::Skipped, Some(&reason))
+            ..self.report_status(Status::Rejected, Some(&reason))
         }
     }
 
@@ -172,9 +194,17 @@ impl Rollout {
             "targets": {"query": "NOT *", "continuous": true},
             "action": action,
             "timeout": stored.get("timeout"),
+            "annotations": {CLOUD_CREATED_AT: self.status.created_at.millis().to_string()},
         });
         spec.to_string()
     }
+}
+
+/// Reads the creation time of the cloud's rollout from the spec of its mirror.
+pub(super) fn cloud_created_at(spec: &JsonObject) -> Option<Timestamp> {
+    let annotations: Value = serde_json::from_str(&spec.get("annotations")?.to_text()).ok()?;
+    let millis = annotations.get(CLOUD_CREATED_AT)?.as_str()?.parse().ok()?;
+    Some(Timestamp::from_millis(millis))
 }
 
 /// Points the URLs of a mirror's spec to the site's HTTPS API. Without one, firmware jobs offer only the MQTT stream.
@@ -205,13 +235,24 @@ impl Batch<'_> {
     /// In the cloud: addresses a queued job to the device's site, or takes it back if the device has left.
     pub(super) fn forward_job(&mut self, execution: &mut Execution, record: Option<&DeviceRecord>) {
         let site = record.and_then(DeviceRecord::remote_site);
+        if execution.is_fetched() && (site.is_none() || execution.is_recalled()) {
+            return;
+        }
+
         if execution.status == Status::Queued
             && site != execution.site()
-            && self
-                .rollout(&execution.key)
-                .is_some_and(|rollout| !rollout.files.is_empty())
+            && let Some(rollout) = self.rollout(&execution.key)
+            && !rollout.files.is_empty()
             && self.context.store.oldest_release() >= Release::V0_4
         {
+            if execution.is_fetched() {
+                // The previous site cancels its attempt, and the device may return there.
+                execution.number += 1;
+                execution.deadline = rollout
+                    .definition
+                    .expires
+                    .map(|expires| execution.queued_at + expires);
+            }
             execution.end_forwarding();
             execution.is_restored = site.is_some();
             execution
@@ -222,7 +263,11 @@ impl Batch<'_> {
     }
 
     /// In the cloud: returns the open jobs of a device that a site runs, oldest first.
-    pub(super) fn fetch_jobs_for_site(&mut self, device: &ClientId, site: &str) -> Vec<Execution> {
+    pub(super) fn fetch_jobs_for_site(
+        &mut self,
+        device: &ClientId,
+        site: &str,
+    ) -> ReadResult<Vec<Execution>> {
         let open = self.tracker.open_of(device);
         let mut jobs: Vec<_> = open
             .filter(|job| !job.is_command() && job.site() == Some(site))
@@ -231,8 +276,9 @@ impl Batch<'_> {
         jobs.sort_by_key(|job| job.queued_at);
         for job in &mut jobs {
             self.mark_fetched(job);
+            self.refresh_baseline(job)?;
         }
-        jobs
+        Ok(jobs)
     }
 
     /// At a site: starts or cancels a job of the cloud, and returns its execution. Idempotent.
@@ -244,7 +290,7 @@ impl Batch<'_> {
         };
         let mut stored = self.get(&Key::for_rollout(mirror.id(), device.clone()))?;
 
-        if let Some(mut local) = stored.take_if(|local| local.number == job.number) {
+        if let Some(mut local) = stored.take_if(|local| job.is_same_attempt(local)) {
             // The cloud has to repeat its decision if the device has started meanwhile.
             if job.is_canceled && local.status == job.confirmed.unwrap_or(Status::Queued) {
                 self.withdraw(&mut local, Status::Canceled, None)?;
@@ -258,16 +304,19 @@ impl Batch<'_> {
             self.remove(&earlier);
         }
 
-        let record = self.context.store.record(device)?;
         let mut local = Execution::for_rollout(mirror, device, self.context.now);
         local.number = job.number;
         local.retries = job.retries;
-        self.expect_version(&mut local, record.as_deref().and_then(running_version));
+        local.result = Some(job.attempt_marker());
+        self.expect_version(&mut local, job.before.as_deref());
         self.insert(&local);
 
         if self.check_release(&mut local)? {
             local.number = job.number.saturating_sub(1);
             self.queue_for(&mut local, job.expires);
+            // Queueing has cleared the marker.
+            local.result = Some(job.attempt_marker());
+            self.set_status(&mut local, Status::Queued);
             self.advance(&mut local)?;
         }
         Ok(Some(local))

@@ -168,7 +168,10 @@ pub(crate) fn status(
         if stored.is_none() {
             check_start(catalog, &definition, now).map_err(ChangeError::Invalid)?;
         }
+        let cloud_created_at =
+            super::site_jobs::cloud_created_at(wanted).filter(|_| by == CLOUD_AUTHOR);
         return Ok(status_to_json(&Status {
+            created_at: cloud_created_at.unwrap_or(now),
             artifacts: files::pin(catalog, &definition.action),
             ..Status::new(&definition, revision, by, now)
         }));

@@ -171,6 +171,7 @@ pub struct Status {
     pub state: State,
     /// Number of stages started.
     pub stage: usize,
+    /// A mirror has the time of the cloud's rollout.
     pub created_at: Timestamp,
     pub ended_at: Option<Timestamp>,
     /// Time since which the thresholds of the next gate have been met.

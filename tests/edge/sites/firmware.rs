@@ -67,6 +67,10 @@ fn a_site_serves_the_firmware_of_a_cloud_rollout_even_without_its_link() {
         1
     );
     assert_eq!(get(pair.cloud(), "devices/box")["firmware_version"], "2");
+    assert_eq!(
+        get(pair.cloud(), "rollouts/r/executions")["items"][0]["details"]["version"],
+        "2"
+    );
     assert!(!get(pair.site(), "artifacts/v2").is_null());
 }
 

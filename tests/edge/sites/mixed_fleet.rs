@@ -112,7 +112,7 @@ fn wait_for_version(node: &Member, device: &str, version: &str) {
 #[ignore = "slow"]
 fn slow_sleeping_remote_and_unsuitable_devices_end_in_the_right_state_with_a_node_down() {
     let mut fixture = SiteFixture::new(Cluster::with(plan(3)), Cluster::with(plan(1)));
-    fixture.join("");
+    fixture.join("--live");
     fixture.cloud.node_mut(2).kill();
     fixture.follow_cloud();
     let cloud = fixture.cloud();

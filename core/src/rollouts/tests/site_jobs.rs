@@ -66,6 +66,17 @@ impl Pair {
         jobs.collect()
     }
 
+    fn move_device(&mut self, site: &str) {
+        self.cloud.rows.record.as_mut().unwrap().attributes.site = Some(site.to_owned());
+        self.cloud.report_version("1");
+    }
+
+    /// Ends the job at the site without a report to the cloud.
+    fn fail_at_site(&mut self) {
+        let update = format!("{}/update", self.site.offered().as_str().unwrap());
+        self.site.job(&update, r#"{"status":"FAILED"}"#);
+    }
+
     fn adopt(&mut self, report: SiteReport) {
         self.cloud
             .request(Request::ReportOfSite("hq".to_owned(), Box::new(report)))
@@ -163,14 +174,14 @@ fn a_hotfix_wins_even_if_the_site_learned_of_it_first() {
 }
 
 #[test]
-fn an_older_site_gets_no_job_and_its_device_is_skipped() {
+fn the_job_of_an_older_site_is_rejected() {
     let mut pair = Pair::with_rollout(&firmware("2"));
     let commands = pair.cloud.request(Request::FetchForSite("hq".to_owned()));
     assert!(commands.unwrap().executions.is_empty());
 
     let report = pair.fetch("hq")[0].unsupported("hq");
     pair.adopt(report);
-    assert_eq!(pair.cloud.shown("r"), "skipped SITE_TOO_OLD");
+    assert_eq!(pair.cloud.shown("r"), "rejected SITE_TOO_OLD");
 }
 
 #[test]
@@ -180,4 +191,56 @@ fn a_device_that_starts_its_job_in_the_cloud_takes_it_from_the_site() {
     pair.cloud
         .job("start-next", r#"{"statusDetails":{"site":"hq"}}"#);
     assert!(pair.fetch("hq").is_empty());
+}
+
+#[test]
+fn a_late_job_of_the_cloud_keeps_the_hotfix_of_the_site() {
+    for is_installed in [false, true] {
+        let mut pair = Pair::with_rollout(&superseding("2"));
+        pair.site.advance(MINUTE);
+        pair.site.start("hotfix", &firmware("3"));
+        if is_installed {
+            pair.site.install_next("3");
+        }
+
+        pair.site.advance(MINUTE);
+        assert_eq!(pair.exchange(), "skipped SUPERSEDED");
+    }
+}
+
+#[test]
+fn a_site_skips_a_device_whose_new_version_the_cloud_has_not_seen() {
+    let mut pair = Pair::with_rollout(&firmware("2"));
+    pair.site.report_version("3");
+    assert_eq!(pair.exchange(), "skipped VERSION_CHANGED");
+}
+
+#[test]
+fn a_fetched_job_follows_its_device_to_another_site_and_back() {
+    let mut pair = Pair::with_rollout(&firmware("2"));
+    pair.exchange();
+    pair.move_device("depot");
+    assert!(pair.fetch("hq").is_empty());
+    assert_eq!(pair.fetch("depot").len(), 1);
+
+    pair.fail_at_site();
+    pair.move_device("hq");
+    assert_eq!(pair.exchange(), "queued");
+}
+
+#[test]
+fn a_restored_cloud_does_not_get_the_result_of_a_forgotten_attempt() {
+    for (delay, expected) in [(Duration::ZERO, "failed"), (MINUTE, "queued")] {
+        let mut pair = Pair::with_rollout(&firmware("2"));
+        let backup = pair.cloud.rows.executions.clone();
+        pair.exchange();
+        pair.fail_at_site();
+
+        pair.cloud.rows.executions = backup;
+        for execution in pair.cloud.rows.executions.values_mut() {
+            execution.queued_at = pair.cloud.defined.now + delay;
+        }
+        pair.cloud.fail_over();
+        assert_eq!(pair.exchange(), expected);
+    }
 }
