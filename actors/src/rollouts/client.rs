@@ -15,7 +15,7 @@ use super::{
     queries,
     rpc::{
         ExecutionCall, ExecutionPage, ExecutionScope, GetProgress, ListExecutions, ListSiteDevices,
-        Listing, ReleaseDevices, ReleasePresentDevices, SiteListing,
+        ListSiteJobDevices, Listing, ReleaseDevices, ReleasePresentDevices, SiteListing,
     },
 };
 use crate::{model::Refused, router::FleetRouter, rpc::route::FailoverWait};
@@ -106,6 +106,21 @@ impl Executions {
     /// A page of the devices that have open commands for a site. Fails until every node runs release 0.3.
     pub async fn devices_of_site(&self, listing: SiteListing) -> Result<Vec<ClientId>, Refused> {
         let request = |shards| ListSiteDevices {
+            shards,
+            listing: listing.clone(),
+        };
+        let mut devices = self.0.0.scatter(request).await?.concat();
+        devices.sort();
+        devices.truncate(listing.limit);
+        Ok(devices)
+    }
+
+    /// Like [`Self::devices_of_site`], for jobs. Fails until every node runs release 0.4.
+    pub async fn job_devices_of_site(
+        &self,
+        listing: SiteListing,
+    ) -> Result<Vec<ClientId>, Refused> {
+        let request = |shards| ListSiteJobDevices {
             shards,
             listing: listing.clone(),
         };

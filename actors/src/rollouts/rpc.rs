@@ -27,6 +27,7 @@ requests! {
         List(ListExecutions) since V0_2,
         ReleasePresent(ReleasePresentDevices) since V0_3,
         DevicesOfSite(ListSiteDevices) since V0_3,
+        JobDevicesOfSite(ListSiteJobDevices) since V0_4,
     }
 }
 
@@ -77,7 +78,7 @@ pub struct Listing {
 pub struct SiteListing {
     /// The site's name.
     pub site: String,
-    /// Only devices with a command or cancellation that the site has not confirmed.
+    /// Only devices with a command, job or cancellation that the site has not confirmed.
     pub is_only_unconfirmed: bool,
     /// The last device of the previous page.
     pub after: Option<ClientId>,
@@ -199,7 +200,36 @@ impl Rpc for ListSiteDevices {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shards = fleet.owned(&self.shards)?;
-        let of = |shard: &Arc<Shard>| shard.executions.sites.lock().devices(&self.listing);
+        let of = |shard: &Arc<Shard>| {
+            shard
+                .executions
+                .sites
+                .lock()
+                .devices_with_commands(&self.listing)
+        };
+        Ok(shards.iter().flat_map(of).collect())
+    }
+}
+
+/// Like [`ListSiteDevices`], for jobs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListSiteJobDevices {
+    pub shards: Vec<ShardId>,
+    pub listing: SiteListing,
+}
+
+impl Rpc for ListSiteJobDevices {
+    type Reply = Vec<ClientId>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shards = fleet.owned(&self.shards)?;
+        let of = |shard: &Arc<Shard>| {
+            shard
+                .executions
+                .sites
+                .lock()
+                .devices_with_jobs(&self.listing)
+        };
         Ok(shards.iter().flat_map(of).collect())
     }
 }

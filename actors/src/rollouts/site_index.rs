@@ -1,22 +1,23 @@
-//! The index of a shard's open commands by the edge site that sends them.
+//! The index of a shard's open commands and jobs by the edge site that sends them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use umbel_core::{
     ids::ClientId,
-    rollouts::execution::{Changes, Execution, Key},
+    rollouts::execution::{Changes, Execution, Key, Task},
 };
 
 use super::rpc::SiteListing;
 
 /// Mirrors the committed state. Empty in a cluster without sites.
 #[derive(Default)]
-pub(super) struct SiteIndex(BTreeMap<String, Commands>);
+pub(super) struct SiteIndex(BTreeMap<String, SiteKeys>);
 
 #[derive(Default)]
-struct Commands {
-    open: BTreeSet<Key>,
-    /// Those that the site has yet to confirm.
+struct SiteKeys {
+    commands: BTreeSet<Key>,
+    jobs: BTreeSet<Key>,
+    /// The commands and jobs that the site has yet to confirm.
     unconfirmed: BTreeSet<Key>,
 }
 
@@ -28,8 +29,8 @@ impl SiteIndex {
     }
 
     pub(super) fn apply(&mut self, changes: &Changes) {
-        for commands in self.0.values_mut() {
-            for keys in [&mut commands.open, &mut commands.unconfirmed] {
+        for site in self.0.values_mut() {
+            for keys in [&mut site.commands, &mut site.jobs, &mut site.unconfirmed] {
                 for key in changes.executions.keys() {
                     keys.remove(key);
                 }
@@ -38,7 +39,8 @@ impl SiteIndex {
                 }
             }
         }
-        self.0.retain(|_, commands| !commands.open.is_empty());
+        self.0
+            .retain(|_, site| !site.commands.is_empty() || !site.jobs.is_empty());
         for execution in changes.executions.values().flatten() {
             self.insert(execution);
         }
@@ -46,23 +48,40 @@ impl SiteIndex {
 
     fn insert(&mut self, execution: &Execution) {
         if let Some(site) = execution.site() {
-            let commands = self.0.entry(site.to_owned()).or_default();
-            commands.open.insert(execution.key.clone());
+            let site = self.0.entry(site.to_owned()).or_default();
+            let open = if matches!(execution.task, Task::Job(_)) {
+                &mut site.jobs
+            } else {
+                &mut site.commands
+            };
+            open.insert(execution.key.clone());
             if execution.awaits_site() {
-                commands.unconfirmed.insert(execution.key.clone());
+                site.unconfirmed.insert(execution.key.clone());
             }
         }
     }
 
+    pub(super) fn devices_with_commands(&self, listing: &SiteListing) -> Vec<ClientId> {
+        self.devices(listing, |site| &site.commands)
+    }
+
+    pub(super) fn devices_with_jobs(&self, listing: &SiteListing) -> Vec<ClientId> {
+        self.devices(listing, |site| &site.jobs)
+    }
+
     /// The first devices of a listing, in order.
-    pub(super) fn devices(&self, listing: &SiteListing) -> Vec<ClientId> {
-        let Some(commands) = self.0.get(&listing.site) else {
+    fn devices(
+        &self,
+        listing: &SiteListing,
+        open: fn(&SiteKeys) -> &BTreeSet<Key>,
+    ) -> Vec<ClientId> {
+        let Some(site) = self.0.get(&listing.site) else {
             return Vec::new();
         };
         let keys = if listing.is_only_unconfirmed {
-            &commands.unconfirmed
+            &site.unconfirmed
         } else {
-            &commands.open
+            open(site)
         };
         let keys = match &listing.after {
             Some(after) => keys.range(Key::for_rollout(0, after.clone())..),

@@ -20,8 +20,8 @@ use super::{
     rows,
     rpc::{
         ExecutionCall, ExecutionPage, ExecutionScope, GetProgress, ListExecutions, ListSiteDevices,
-        Listing, ReleaseDevices, ReleasePresentDevices, RolloutRequest, RolloutResponse,
-        SiteListing,
+        ListSiteJobDevices, Listing, ReleaseDevices, ReleasePresentDevices, RolloutRequest,
+        RolloutResponse, SiteListing,
     },
 };
 use crate::{
@@ -273,6 +273,13 @@ fn site_command_rpc_encoding_is_stable() {
         after: None,
         limit: 7,
     };
+    assert_eq!(
+        hex(&RolloutRequest::JobDevicesOfSite(ListSiteJobDevices {
+            shards: vec![ShardId(4)],
+            listing: listing.clone()
+        })),
+        "0601040173010007"
+    );
     assert_eq!(
         hex(&RolloutRequest::DevicesOfSite(ListSiteDevices {
             shards: vec![ShardId(4)],

@@ -83,7 +83,10 @@ impl SiteService {
             SiteRequest::Commands(after) => Box::pin(self.list_commands(site, after)).await?,
             SiteRequest::Report(reports) => Box::pin(self.store_reports(site, reports)).await?,
             SiteRequest::Jobs(after) => {
-                CloudResponse::Jobs(Box::pin(self.list_jobs(site, after)).await?)
+                CloudResponse::Jobs(Box::pin(self.list_jobs(site, after, false)).await?)
+            },
+            SiteRequest::UnconfirmedJobs(after) => {
+                CloudResponse::Jobs(Box::pin(self.list_jobs(site, after, true)).await?)
             },
             SiteRequest::JobsOf(devices) => {
                 CloudResponse::Jobs(Box::pin(self.jobs_of(site, &devices)).await?)

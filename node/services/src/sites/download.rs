@@ -37,6 +37,8 @@ struct Download {
     task: AbortOnDropHandle<Result<(), String>>,
     /// A job of the current exchange needs the file.
     is_required: bool,
+    /// A job of the current exchange waits for another file.
+    is_contended: bool,
 }
 
 impl Downloader {
@@ -77,19 +79,24 @@ impl Downloader {
                 digest,
                 task: AbortOnDropHandle::new(task),
                 is_required: true,
+                is_contended: false,
             }
         });
         download.is_required |= is_running;
+        download.is_contended |= download.digest != digest;
         Err(Obstacle::Temporary(format!(
             "waiting for the site `{}` to download the artifact `{name}`",
             dialer.site()
         )))
     }
 
-    /// Cancels a download that no job needs.
-    pub(super) fn end_exchange(&mut self) {
-        self.0
-            .take_if(|download| !std::mem::take(&mut download.is_required));
+    /// Cancels a download that no job needs. A blocked job does not name its file, so it may need this one.
+    pub(super) fn end_exchange(&mut self, has_blocked_jobs: bool) {
+        self.0.take_if(|download| {
+            let is_required = std::mem::take(&mut download.is_required);
+            let is_contended = std::mem::take(&mut download.is_contended);
+            !is_required && (!has_blocked_jobs || is_contended || download.task.is_finished())
+        });
     }
 
     pub(super) fn has_result(&self) -> bool {
@@ -123,7 +130,11 @@ async fn fetch(
             .write(&file.digest, chunks.boxed());
         written.await.map_err(|error| error.to_string())?;
     }
-    file.copy_to_quorum(&cluster).await
+
+    if let Err(error) = file.copy_to_quorum(&cluster).await {
+        tracing::warn!(%error, "cannot replicate the downloaded firmware yet: the other nodes fetch it later");
+    }
+    Ok(())
 }
 
 struct Reader {
@@ -162,5 +173,28 @@ impl Reader {
             failures = failures.saturating_add(1);
         }
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_blocked_job_keeps_its_download_unless_another_file_waits() {
+        for (has_blocked_jobs, is_contended, is_kept) in [
+            (true, false, true),
+            (true, true, false),
+            (false, false, false),
+        ] {
+            let mut downloader = Downloader(Some(Download {
+                digest: [0; 32],
+                task: AbortOnDropHandle::new(tokio::spawn(std::future::pending())),
+                is_required: false,
+                is_contended,
+            }));
+            downloader.end_exchange(has_blocked_jobs);
+            assert_eq!(downloader.0.is_some(), is_kept);
+        }
     }
 }

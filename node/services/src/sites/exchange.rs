@@ -21,6 +21,7 @@ use super::{
     commands::CommandProgress,
     dialer::Dialer,
     download::Downloader,
+    job_ledger::JobLedger,
     links::encryption_context,
     metrics,
     model::LinkError,
@@ -65,6 +66,7 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
         commands: CommandProgress::Unknown,
         jobs: CommandProgress::Unknown,
         downloader: Downloader::default(),
+        job_ledger: JobLedger::default(),
         follow_up: BACKOFF.first,
     };
     let mut dialer = None;
@@ -112,6 +114,7 @@ struct ExchangeLoop {
     commands: CommandProgress,
     jobs: CommandProgress,
     downloader: Downloader,
+    job_ledger: JobLedger,
     /// The pause after which a live site looks for results of open commands.
     follow_up: Duration,
 }
@@ -179,7 +182,12 @@ impl ExchangeLoop {
         let synced = Box::pin(self.sync(dialer, has_deletions)).await;
         // After the changes, so that the cloud knows each device's version. A stalled sync must not delay an abort.
         if synced.is_ok() || self.commands != CommandProgress::Unknown {
-            self.jobs = Box::pin(self.sites.run_jobs(dialer, &mut self.downloader)).await?;
+            self.jobs = Box::pin(self.sites.run_jobs(
+                dialer,
+                &mut self.downloader,
+                &mut self.job_ledger,
+            ))
+            .await?;
         }
         synced?;
         // Devices may have answered meanwhile.

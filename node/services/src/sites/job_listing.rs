@@ -12,6 +12,7 @@ use umbel_core::{
         Rollout,
         execution::{Request, SiteJob},
     },
+    time::Timestamp,
 };
 
 use super::{
@@ -44,13 +45,14 @@ impl SiteService {
         &self,
         site: &str,
         after: Option<ClientId>,
+        is_only_unconfirmed: bool,
     ) -> Result<JobPage, LinkError> {
         if !self.supports_jobs() {
             return Ok(JobPage::default());
         }
         let listing = SiteListing {
             site: site.to_owned(),
-            is_only_unconfirmed: false,
+            is_only_unconfirmed,
             after,
             limit: DEVICES_MAX,
         };
@@ -58,7 +60,7 @@ impl SiteService {
             .certificates
             .router
             .executions()?
-            .devices_of_site(listing)
+            .job_devices_of_site(listing)
             .await?;
         let page = self.jobs_of(site, &devices).await?;
         Ok(JobPage {
@@ -111,11 +113,11 @@ impl SiteService {
         Ok(page)
     }
 
-    /// Skips the jobs that a site on an older release would never fetch.
+    /// Rejects the jobs that a site on an older release would never fetch. Confirmed jobs wait for its rolling upgrade.
     pub(super) async fn decline_jobs(&self, site: &str) -> Result<(), LinkError> {
         let mut after = None;
         for _ in 0..DECLINED_PAGES_MAX {
-            let page = self.list_jobs(site, after).await?;
+            let page = self.list_jobs(site, after, true).await?;
             let reports = page.jobs.iter().map(|job| job.unsupported(site)).collect();
             self.store_reports(site, reports).await?;
             after = page.next;
@@ -126,11 +128,25 @@ impl SiteService {
         Ok(())
     }
 
-    /// A site learns a digest only from a job for one of its devices.
+    /// Serves only the files of unfinished rollouts, because a digest is not a secret.
     pub(super) async fn read_file(
         &self,
         mut part: ReadArtifact,
     ) -> Result<CloudResponse, LinkError> {
+        let catalog = self.certificates.catalog.read(Catalog::clone);
+        let is_offered = mirrored_rollouts(&catalog, self.now()).any(|rollout| {
+            rollout
+                .files
+                .artifacts()
+                .any(|artifact| artifact.sha256 == part.digest)
+        });
+        if !is_offered {
+            return Err(LinkError::Conflict(format!(
+                "no unfinished rollout uses the file with the SHA-256 {}",
+                hex::encode(part.digest)
+            )));
+        }
+
         part.length = part.length.min(BATCH_BYTES.into());
         let bytes = part.read_from_any_node(&self.certificates.cluster).await;
         bytes.map(CloudResponse::File).map_err(LinkError::Conflict)
@@ -145,17 +161,21 @@ impl SiteService {
             .artifacts
             .retain(|name| catalog.get(Kind::Artifact, name).is_none());
         if !mirrors.rollouts.is_empty() {
-            let needed: BTreeSet<Name> = catalog
-                .list(Kind::Rollout, None)
-                .filter(|(_, resource)| resource.spec.contains("artifact"))
-                .filter_map(|(name, resource)| catalog.rollout_of(name, resource))
-                .filter(|rollout| rollout.needs_mirror(self.now()))
+            let needed: BTreeSet<Name> = mirrored_rollouts(&catalog, self.now())
                 .map(|rollout| rollout.mirror_name())
                 .collect();
             mirrors.rollouts.retain(|name| !needed.contains(name));
         }
         Ok(CloudResponse::Obsolete(mirrors))
     }
+}
+
+fn mirrored_rollouts(catalog: &Catalog, now: Timestamp) -> impl Iterator<Item = Rollout> {
+    catalog
+        .list(Kind::Rollout, None)
+        .filter(|(_, resource)| resource.spec.contains("artifact"))
+        .filter_map(move |(name, resource)| catalog.rollout_of(name, resource))
+        .filter(move |rollout| rollout.needs_mirror(now))
 }
 
 fn job_source(catalog: &Catalog, rollout: &Rollout) -> Option<JobSource> {

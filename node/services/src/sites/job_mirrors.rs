@@ -162,14 +162,7 @@ impl SiteService {
         dialer: &Dialer,
         candidates: Mirrors,
     ) -> Result<(), LinkError> {
-        if candidates == Mirrors::default() {
-            return Ok(());
-        }
-        let CloudResponse::Obsolete(obsolete) =
-            dialer.call(&SiteRequest::Obsolete(candidates)).await?
-        else {
-            return Err(unexpected_response());
-        };
+        let obsolete = request_obsolete(dialer, candidates).await?;
         for (kind, names) in [
             (Kind::Rollout, obsolete.rollouts),
             (Kind::Artifact, obsolete.artifacts),
@@ -193,6 +186,20 @@ impl SiteService {
         let chain = load_certificates(self.api_certificate.as_deref()?).ok()?;
         choose_origin(&server_names(chain.first()?), *self.api_address.get()?)
     }
+}
+
+pub(super) async fn request_obsolete(
+    dialer: &Dialer,
+    candidates: Mirrors,
+) -> Result<Mirrors, LinkError> {
+    if candidates == Mirrors::default() {
+        return Ok(candidates);
+    }
+    let CloudResponse::Obsolete(obsolete) = dialer.call(&SiteRequest::Obsolete(candidates)).await?
+    else {
+        return Err(unexpected_response());
+    };
+    Ok(obsolete)
 }
 
 fn cloud_change(kind: Kind, name: &Name, verb: Verb) -> Change {

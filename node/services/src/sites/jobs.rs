@@ -7,10 +7,11 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
+use tokio::time::Instant;
 use umbel_actors::rollouts::{ExecutionScope, Listing};
 use umbel_core::{
     ids::{ClientId, Name},
-    rollouts::execution::{Request, SiteJob, SiteReport, Status},
+    rollouts::execution::{Execution, Request, SiteJob, SiteReport, Status},
 };
 
 use super::{
@@ -18,7 +19,8 @@ use super::{
     commands::{CommandProgress, DEVICES_MAX, list_all, send_reports},
     dialer::Dialer,
     download::Downloader,
-    job_mirrors::Obstacle,
+    job_ledger::{JobId, JobLedger, Revision},
+    job_mirrors::{Obstacle, request_obsolete},
     model::LinkError,
     wire::{CloudResponse, JobPage, SiteRequest, unexpected_response},
 };
@@ -32,74 +34,159 @@ impl SiteService {
         &self,
         dialer: &Arc<Dialer>,
         downloader: &mut Downloader,
+        saved: &mut JobLedger,
     ) -> Result<CommandProgress, LinkError> {
-        let mut page = match request_page(dialer, &SiteRequest::Jobs(None)).await {
-            Ok(page) => page,
-            // A cloud of release 0.3 rejects this call. After any other failure, the jobs stay pending there.
-            Err(error) => {
-                tracing::debug!(%error, "the cloud did not list its jobs");
-                return Ok(CommandProgress::Unknown);
-            },
-        };
-        let mut progress = CommandProgress::Finished;
-        let mut listed = BTreeMap::<Name, BTreeSet<ClientId>>::new();
-        let mut obstacles = BTreeMap::new();
-        loop {
-            for source in &page.sources {
-                if self.supports_jobs()
-                    && !listed.contains_key(&source.mirror)
-                    && let Err(obstacle) =
-                        Box::pin(self.prepare_mirror(source, dialer, downloader)).await
-                {
-                    obstacles.insert(source.mirror.clone(), obstacle);
-                }
+        // A failure leaves an empty ledger.
+        let mut ledger = std::mem::take(saved);
+        // The jobs of a deleted rollout must not wait for the next full pass.
+        if !ledger.listed.is_empty() {
+            let obsolete = request_obsolete(dialer, self.mirrors()).await?;
+            if !obsolete.rollouts.is_empty() {
+                ledger.listed.clear();
             }
-            for job in &page.jobs {
-                listed
-                    .entry(job.mirror.clone())
-                    .or_default()
-                    .insert(job.key.device.clone());
-                progress = progress.max(CommandProgress::Waiting);
-            }
+        }
+        let local = Box::pin(self.local_revisions()).await?;
+        let mut requests = ledger.plan(&local, Instant::now());
+        let is_full_pass = ledger.listed.is_empty();
 
-            let by_device = page
-                .jobs
-                .chunk_by(|job, next| job.key.device == next.key.device);
-            let runs: Vec<_> = by_device
-                .map(|jobs| self.run_device_jobs(dialer.site(), jobs, &obstacles))
-                .collect();
-            let reports = try_join_all(runs).await?.concat();
+        let mut progress = CommandProgress::Finished;
+        let mut has_blocked_jobs = false;
+        let mut obstacles = BTreeMap::new();
+        while let Some(request) = requests.pop() {
+            let page = match request_page(dialer, &request).await {
+                // A cloud of release 0.3 rejects this call. After any other failure, the jobs stay pending there.
+                Err(error) if request == SiteRequest::Jobs(None) => {
+                    tracing::debug!(%error, "the cloud did not list its jobs");
+                    return Ok(CommandProgress::Unknown);
+                },
+                result => result?,
+            };
+            let reports =
+                Box::pin(self.run_page(dialer, downloader, &page, &mut obstacles)).await?;
             if !reports.is_empty() {
                 progress = CommandProgress::Moving;
             }
             send_reports(dialer, reports).await?;
 
-            if page.next.is_none() {
-                break;
+            for job in page.jobs {
+                has_blocked_jobs |= job.obstacle.is_some();
+                let id = JobId {
+                    mirror: job.mirror,
+                    device: job.key.device,
+                };
+                let revision = local.get(&id).copied();
+                ledger.listed.insert(id, revision);
             }
-            page = request_page(dialer, &SiteRequest::Jobs(page.next)).await?;
+            if page.next.is_some() {
+                requests.push(if is_full_pass {
+                    SiteRequest::Jobs(page.next)
+                } else {
+                    SiteRequest::UnconfirmedJobs(page.next)
+                });
+            }
         }
 
-        downloader.end_exchange();
-        Box::pin(self.clean_up_jobs(dialer, listed)).await?;
+        downloader.end_exchange(has_blocked_jobs);
+        if is_full_pass {
+            Box::pin(self.clean_up_jobs(dialer, &ledger)).await?;
+        }
+        if !ledger.listed.is_empty() {
+            progress = progress.max(CommandProgress::Waiting);
+        }
+        // A download for jobs that have already started continues only in full passes.
+        if obstacles.values().all(Option::is_none) {
+            *saved = ledger;
+        }
         Ok(progress)
+    }
+
+    async fn local_revisions(&self) -> Result<BTreeMap<JobId, Revision>, LinkError> {
+        let mut revisions = BTreeMap::new();
+        for mirror in self.mirrors().rollouts {
+            for local in self.open_jobs(&mirror).await? {
+                let id = JobId {
+                    mirror: mirror.clone(),
+                    device: local.key.device,
+                };
+                revisions.insert(
+                    id,
+                    Revision {
+                        version: local.version,
+                        updated_at: local.updated_at,
+                    },
+                );
+            }
+        }
+        Ok(revisions)
+    }
+
+    async fn open_jobs(&self, mirror: &Name) -> Result<Vec<Execution>, LinkError> {
+        let Some(rollout) = self
+            .certificates
+            .catalog
+            .read(|catalog| catalog.rollout(mirror))
+        else {
+            return Ok(Vec::new());
+        };
+        let executions = self.certificates.router.executions()?;
+        let open = Listing {
+            of: ExecutionScope::Rollout(rollout.id()),
+            statuses: vec![Status::Queued, Status::InProgress],
+            command: None,
+            among: None,
+            after: None,
+            limit: usize::MAX,
+        };
+        Ok(list_all(&executions, open).await?)
+    }
+
+    /// `obstacles` has an entry for each mirror that this exchange has prepared.
+    async fn run_page(
+        &self,
+        dialer: &Arc<Dialer>,
+        downloader: &mut Downloader,
+        page: &JobPage,
+        obstacles: &mut BTreeMap<Name, Option<Obstacle>>,
+    ) -> Result<Vec<SiteReport>, LinkError> {
+        for source in &page.sources {
+            if self.supports_jobs() && !obstacles.contains_key(&source.mirror) {
+                let prepared = Box::pin(self.prepare_mirror(source, dialer, downloader)).await;
+                obstacles.insert(source.mirror.clone(), prepared.err());
+            }
+        }
+
+        let mut runs = Vec::new();
+        for jobs in page
+            .jobs
+            .chunk_by(|job, next| job.key.device == next.key.device)
+        {
+            runs.push(self.run_device_jobs(dialer.site(), jobs, obstacles));
+        }
+        Ok(try_join_all(runs).await?.concat())
     }
 
     async fn run_device_jobs(
         &self,
         site: &str,
         jobs: &[SiteJob],
-        obstacles: &BTreeMap<Name, Obstacle>,
+        obstacles: &BTreeMap<Name, Option<Obstacle>>,
     ) -> Result<Vec<SiteReport>, LinkError> {
         let mut reports = Vec::new();
         for job in jobs {
             if self.supports_jobs() {
                 reports.extend(
-                    self.run_job(job.clone(), obstacles.get(&job.mirror))
-                        .await?,
+                    self.run_job(
+                        job.clone(),
+                        obstacles.get(&job.mirror).and_then(Option::as_ref),
+                    )
+                    .await?,
                 );
             } else {
-                reports.push(job.unsupported(site));
+                let mut waiting = job.clone();
+                waiting.obstacle = Some(format!(
+                    "waiting for all nodes of the site `{site}` to run release 0.4"
+                ));
+                reports.extend(waiting.report(None));
             }
         }
         Ok(reports)
@@ -137,14 +224,15 @@ impl SiteService {
     }
 
     /// Cancels the jobs that have ended in the cloud, and deletes the mirrors that it no longer needs.
-    async fn clean_up_jobs(
-        &self,
-        dialer: &Dialer,
-        mut listed: BTreeMap<Name, BTreeSet<ClientId>>,
-    ) -> Result<(), LinkError> {
+    async fn clean_up_jobs(&self, dialer: &Dialer, ledger: &JobLedger) -> Result<(), LinkError> {
         let mut mirrors = self.mirrors();
         for name in mirrors.rollouts.clone() {
-            let mut devices = listed.remove(&name).unwrap_or_default();
+            let mut devices: BTreeSet<_> = ledger
+                .listed
+                .keys()
+                .filter(|job| job.mirror == name)
+                .map(|job| job.device.clone())
+                .collect();
             self.cancel_unlisted_jobs(dialer, &name, &mut devices)
                 .await?;
             if !devices.is_empty() {
@@ -160,23 +248,8 @@ impl SiteService {
         mirror: &Name,
         listed: &mut BTreeSet<ClientId>,
     ) -> Result<(), LinkError> {
-        let Some(rollout) = self
-            .certificates
-            .catalog
-            .read(|catalog| catalog.rollout(mirror))
-        else {
-            return Ok(());
-        };
         let executions = self.certificates.router.executions()?;
-        let open = Listing {
-            of: ExecutionScope::Rollout(rollout.id()),
-            statuses: vec![Status::Queued, Status::InProgress],
-            command: None,
-            among: None,
-            after: None,
-            limit: usize::MAX,
-        };
-        let mut unlisted = list_all(&executions, open).await?;
+        let mut unlisted = self.open_jobs(mirror).await?;
         unlisted.retain(|local| !listed.contains(&local.key.device));
 
         for batch in unlisted.chunks(DEVICES_MAX) {

@@ -14,6 +14,7 @@ mod deletions;
 mod dialer;
 mod download;
 mod exchange;
+mod job_ledger;
 mod job_listing;
 mod job_mirrors;
 mod jobs;

@@ -133,9 +133,10 @@ fn job_encoding_is_stable() {
     };
     assert_eq!(
         hex(&CloudResponse::Jobs(page)),
-        "01090101640007016d00050201000000010001016d01730000"
+        "01090101640007016d0005020100000001000001016d01730000"
     );
     assert_eq!(hex(&SiteRequest::Jobs(None)), "010a00");
+    assert_eq!(hex(&SiteRequest::UnconfirmedJobs(None)), "010e00");
     assert_eq!(hex(&SiteRequest::Obsolete(Mirrors::default())), "010d0000");
 }
 

@@ -62,6 +62,8 @@ pub(super) enum SiteRequest {
     File(ReadArtifact),
     /// Selects the mirrors that the site can delete.
     Obsolete(Mirrors),
+    /// Like `Jobs`, for the devices with a new job or cancellation.
+    UnconfirmedJobs(Option<ClientId>),
 }
 
 /// The cloud's responses, in the same order as the requests.
