@@ -163,6 +163,13 @@ def test_devices_have_the_permissions_that_they_had(node, account):
         assert node.connect(client_id, account.certificates[thing]).code == 0x87
 
 
+def test_a_second_import_keeps_shadow_contracts(node, account):
+    shadows = {"lock": {"reported_by": "device"}}
+    node.api("PUT", "types/door", {"spec": {"shadows": shadows}})
+    account.run()
+    assert node.api("GET", "types/door")["spec"]["shadows"] == shadows
+
+
 def test_a_second_import_brings_changes_and_keeps_newer_shadows(node, account):
     data = node.boto("iot-data")
     assert b"89490200001234567890" in data.get_thing_shadow(thingName="door-1", shadowName="modem")["payload"].read()

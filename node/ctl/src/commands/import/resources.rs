@@ -16,6 +16,12 @@ use crate::commands::{client::Method, failure::CommandError, show::items};
 impl Import {
     /// Stores a resource, or lists the reason. Returns whether it is stored.
     async fn put(&mut self, kind: Kind, name: &str, spec: Result<Value, String>) -> Outcome<bool> {
+        // Replacing a type would delete its shadow contracts, which AWS does not have.
+        let patch = spec
+            .as_ref()
+            .ok()
+            .filter(|_| kind == Kind::Type)
+            .map(|spec| json!({ "spec": spec }).to_string());
         let spec = spec.and_then(|spec| {
             let spec = apply_merge_patch(
                 &JsonObject::default(),
@@ -31,7 +37,7 @@ impl Import {
         let problem = match spec {
             Ok(_) if self.is_dry_run => None,
             Ok(body) => match self
-                .send(Method::PUT, &["api", "v1", kind.plural(), name], body)
+                .patch_or_put(&["api", "v1", kind.plural(), name], patch, body)
                 .await
             {
                 Err(CommandError::Refused {
@@ -46,6 +52,21 @@ impl Import {
             self.record(kind.singular(), name, problem.as_deref())?;
         }
         Ok(problem.is_none())
+    }
+
+    async fn patch_or_put(
+        &self,
+        route: &[&str],
+        patch: Option<String>,
+        body: String,
+    ) -> Outcome<Value> {
+        if let Some(patch) = patch {
+            match self.send(Method::PATCH, route, patch).await {
+                Err(CommandError::Refused { status: 404, .. }) => {},
+                result => return result,
+            }
+        }
+        self.send(Method::PUT, route, body).await
     }
 
     pub(super) async fn policies(&mut self) -> Outcome {
@@ -121,7 +142,7 @@ impl Import {
         {
             let name = string(&one, "/thingTypeName");
             if !only_deprecations {
-                let spec = json!({"description": at(&one, "/thingTypeProperties/thingTypeDescription"), "searchable": at(&one, "/thingTypeProperties/searchableAttributes")});
+                let spec = json!({"description": at(&one, "/thingTypeProperties/thingTypeDescription"), "searchable": at(&one, "/thingTypeProperties/searchableAttributes"), "deprecated": null});
                 self.put(Kind::Type, name, Ok(spec)).await?;
             } else if at(&one, "/thingTypeMetadata/deprecated") == true && !self.is_dry_run {
                 match self
