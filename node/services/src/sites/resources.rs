@@ -10,7 +10,9 @@ use umbel_actors::sites::LinkedSite;
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Resource, Verb, mirror},
+    cluster::Release,
     ids::Name,
+    json::Json,
     provisioning::CaSpec,
     sites::{Conflict, ConflictReason, ConflictingWrite, FieldConflict, SyncItem, SyncSide},
     time::Timestamp,
@@ -35,6 +37,22 @@ type Resources = BTreeMap<Key, (Kind, Arc<Resource>)>;
 
 fn kinds() -> impl Iterator<Item = Kind> {
     mirror::kinds().chain([Kind::Authority])
+}
+
+/// Ends each fetch of a site that supports shadow contracts. An older cloud treats it as a deleted resource.
+fn contracts_key() -> Key {
+    ("feature".to_owned(), "contracts".to_owned())
+}
+
+/// Omits the contracts for an older site, which would reject the whole type.
+fn fetched_spec(kind: Kind, resource: &Resource, keys: &[Key]) -> String {
+    if kind == Kind::Type && keys.last() != Some(&contracts_key()) {
+        let mut fields = resource.fields();
+        if fields.remove("shadows").is_some() {
+            return Json::Object(fields).to_text();
+        }
+    }
+    mirror::spec(kind, resource)
 }
 
 /// Builds a site's version of a cloud CA: without the key, and valid only for the site's devices.
@@ -163,7 +181,7 @@ impl SiteService {
         for key in keys.iter().take(FETCHED_MAX) {
             let spec = all
                 .get(key)
-                .map(|(kind, resource)| mirror::spec(*kind, resource));
+                .map(|(kind, resource)| fetched_spec(*kind, resource, keys));
             bytes += spec.as_ref().map_or(0, String::len);
             specs.push(spec);
             if bytes >= BATCH_BYTES as usize {
@@ -196,12 +214,16 @@ impl SiteService {
             }
         }
         while !wanted.is_empty() {
-            let some = wanted.iter().take(FETCHED_MAX).cloned().collect();
-            let CloudResponse::Fetched(specs) = dialer.call(&SiteRequest::Fetch(some)).await?
+            let mut some: Vec<_> = wanted.iter().take(FETCHED_MAX).cloned().collect();
+            if self.certificates.cluster.0.nodes.oldest_release() >= Release::V0_4 {
+                some.push(contracts_key());
+            }
+            let CloudResponse::Fetched(mut specs) = dialer.call(&SiteRequest::Fetch(some)).await?
             else {
                 return Err(unexpected_response());
             };
-            if specs.is_empty() || specs.len() > wanted.len() {
+            specs.truncate(wanted.len().min(FETCHED_MAX));
+            if specs.is_empty() {
                 return Err(unexpected_response());
             }
             let keys: Vec<_> = wanted.drain(..specs.len()).collect();
@@ -315,5 +337,28 @@ impl SiteService {
             ))),
             Err(why @ CatalogError::Meta(_)) => Err(refused(why).into()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_site_gets_a_type_without_its_contracts() {
+        let resource = Resource {
+            spec: r#"{"description":"a","shadows":{}}"#.to_owned(),
+            revision: 1,
+            changed_at: Timestamp::default(),
+            changed_by: String::new(),
+        };
+        assert_eq!(
+            fetched_spec(Kind::Type, &resource, &[]),
+            r#"{"description":"a"}"#
+        );
+        assert_eq!(
+            fetched_spec(Kind::Type, &resource, &[contracts_key()]),
+            resource.spec
+        );
     }
 }
