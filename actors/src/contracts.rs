@@ -23,6 +23,10 @@ impl LocalFleet {
                 return;
             };
             drop(contracts.compare_and_swap(&current, Arc::new(next)));
+            if !current.is_empty() {
+                // The replaced contracts may have rejected configurations.
+                self.common.configurations.rescan();
+            }
         }
     }
 

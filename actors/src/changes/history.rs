@@ -9,7 +9,7 @@ use umbel_storage::{Table, Write};
 
 use super::{
     rows::{decode, encode},
-    rpc::GetHistory,
+    rpc::{DeleteHistory, GetHistory},
 };
 use crate::{
     model::Refused,
@@ -32,6 +32,19 @@ impl FleetRouter {
             .await
             .map(Some)
     }
+
+    /// Deletes the history, and keeps the shadow. A cluster with an older release has no history.
+    pub async fn delete_shadow_history(
+        &self,
+        device: &DeviceId,
+        kind: ShadowKind,
+    ) -> Result<(), Refused> {
+        if !self.0.supports::<DeleteHistory>() {
+            return Ok(());
+        }
+        let client = device.clone().into();
+        Box::pin(self.0.call(DeleteHistory { client, kind })).await
+    }
 }
 
 pub(crate) fn get(
@@ -40,7 +53,8 @@ pub(crate) fn get(
     kind: &ShadowKind,
 ) -> Result<Option<History>, Refused> {
     let row = rows.get(Table::ShadowHistory, &records::shadow_key(client, kind))?;
-    row.map(|row| decode(rows, &row)).transpose()
+    // An unreadable history must not block the shadow. `decode` logs the error.
+    Ok(row.map(|row| decode(rows, &row).unwrap_or_else(|_| History::lost())))
 }
 
 pub(crate) fn put(

@@ -33,6 +33,8 @@ pub struct ChangeLogConfig {
     pub keep: Duration,
     /// Limit for all shards together.
     pub bytes_max: u64,
+    /// Changes of `desired` to keep for each shadow. Independent of `is_enabled`.
+    pub history_entries: usize,
 }
 
 impl Default for ChangeLogConfig {
@@ -41,6 +43,7 @@ impl Default for ChangeLogConfig {
             is_enabled: true,
             keep: Duration::from_hours(24),
             bytes_max: 256 << 20,
+            history_entries: 20,
         }
     }
 }

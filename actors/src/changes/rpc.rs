@@ -11,7 +11,9 @@ use umbel_storage::spawn_blocking;
 
 use super::{Start, history, owner};
 use crate::{
+    device::Work,
     fleet::LocalFleet,
+    metrics::CommandKind,
     model::Refused,
     responses,
     rpc::{Rpc, Target, macros::requests},
@@ -23,6 +25,7 @@ requests! {
         Read(ReadChanges) since V0_4,
         Export(ExportShadows) since V0_4,
         History(GetHistory) since V0_4,
+        DeleteHistory(DeleteHistory) since V0_4,
     }
 }
 
@@ -33,6 +36,7 @@ responses! {
         Pages(ByShard<ShardPage>),
         Shadows(ExportPage),
         History(History),
+        Done(()),
     }
 }
 
@@ -159,7 +163,36 @@ impl Rpc for GetHistory {
         let shard = fleet.shard(&self.client);
         let term = shard.owned_term()?;
         let stored = history::get(shard.rows(), &self.client, &self.kind)?;
+        let record = shard.load_device(&self.client)?;
         shard.ensure_owned(term)?;
-        Ok(stored.unwrap_or_default())
+        Ok(stored
+            .filter(|stored| stored.belongs_to(record.as_deref()))
+            .unwrap_or_default())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteHistory {
+    pub(super) client: ClientId,
+    pub(super) kind: ShadowKind,
+}
+
+impl Rpc for DeleteHistory {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.client.as_str())
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let work = Work::DeleteHistory(self.kind);
+        fleet
+            .call_actor(&self.client, CommandKind::Shadow, work, None)
+            .await
+            .map(drop)
     }
 }

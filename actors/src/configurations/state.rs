@@ -26,12 +26,12 @@ pub(crate) struct Configurations {
     plan: Mutex<Arc<ConfigPlan>>,
     following: Mutex<()>,
     due: Mutex<BTreeSet<ClientId>>,
-    /// Number of overflows of the dirty set.
+    /// Number of extra scans, after an overflow of the dirty set or a changed contract.
     forgotten: AtomicU64,
     pub(super) prompt: Arc<Notify>,
 }
 
-/// Identifies a full scan: term, plan number and overflow count.
+/// Identifies a full scan: term, plan number and number of extra scans.
 pub(crate) type ScanRound = (Term, u64, u64);
 
 impl Configurations {
@@ -57,6 +57,12 @@ impl Configurations {
             *self.plan.lock() = Arc::new(next);
             self.prompt.notify_one();
         }
+    }
+
+    /// Starts a new scan of all devices.
+    pub(crate) fn rescan(&self) {
+        self.forgotten.fetch_add(1, Ordering::AcqRel);
+        self.prompt.notify_one();
     }
 
     /// The scan round that this term requires.

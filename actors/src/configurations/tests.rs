@@ -297,3 +297,26 @@ async fn a_new_owner_resends_unconfirmed_configurations_to_devices_with_a_sessio
     );
     drop(task);
 }
+
+#[tokio::test]
+async fn a_corrected_contract_resumes_the_delivery() {
+    let world = Fixture::new(fast_config()).await;
+    let limit_interval = |maximum: u64| {
+        let properties = serde_json::json!({"interval": {"maximum": maximum}, "mode": {}});
+        let schema = serde_json::json!({"properties": properties, "additionalProperties": false});
+        let spec = serde_json::json!({"shadows": {"config": {"desired": schema}}}).to_string();
+        let types = configurations(maximum, &[("camera", &spec)]);
+        world.router.local().adopt_contracts(|| types.clone());
+    };
+    limit_interval(10);
+    world.create_device("a", r#"{"type":"camera"}"#).await;
+    let _task = spawn_configuration_task(&world.router);
+    world.set_configurations(1, &[("cameras", CAMERAS)]);
+    eventually("the contract rejects the configuration", || {
+        world.view("a").record.last_error.is_some()
+    })
+    .await;
+
+    limit_interval(30);
+    eventually("the device is configured", || world.label("a").is_some()).await;
+}

@@ -127,6 +127,9 @@ impl CommandContext<'_> {
                 return Box::pin(self.confirm_will(epoch, hot)).await.map(|()| None);
             },
             Work::Sync(order) => return Box::pin(self.sync(*order, hot)).await.map(|()| None),
+            Work::DeleteHistory(kind) => {
+                return Box::pin(self.delete_history(&kind)).await.map(|()| None);
+            },
             Work::Alarm(Alarm::Silence) => {
                 return Box::pin(self.handle_heartbeat_timeout(hot)).await;
             },
@@ -308,6 +311,7 @@ impl CommandContext<'_> {
                 | Work::CheckConnection(_)
                 | Work::Expire(_)
                 | Work::Sync(_)
+                | Work::DeleteHistory(_)
                 | Work::Review(_),
             ) => {
                 return Err(Refused::Unknown);

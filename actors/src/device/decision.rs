@@ -4,7 +4,7 @@ use metrics::counter;
 use umbel_core::{
     changes::{
         Author, ChangeRecord,
-        history::{Edit, changes_desired, reaches_desired},
+        history::{Edit, History, changes_desired, reaches_desired},
     },
     cluster::Release,
     contracts::{ShadowWrite, Verdict, Violation},
@@ -43,19 +43,18 @@ impl CommandContext<'_> {
         let (mut change, warning) = self.run_under_contract(input, cache.record(), &author, now);
         let records = self.change_records(cache.record(), &mut change, &author)?;
 
-        let is_device = cache
-            .record()
-            .is_some_and(|record| record.kind == Kind::Device);
+        let device = cache.record().filter(|record| record.kind == Kind::Device);
         let write = match (&before, &change.shadow) {
             (Some(before), Some((kind, after))) if changes_desired(before, after) => {
-                cache.settled_history = None;
                 let edit = Edit {
                     at: now,
                     author,
                     restored_from,
                     warning,
                 };
-                self.record_edit(kind, before, after, edit, is_device)?
+                let write = self.record_edit(kind, before, after, edit, device)?;
+                cache.settled_history = None;
+                write
             },
             (Some(before), Some((kind, _))) if before.is_expired_tombstone(now) => {
                 history::get(self.shard.rows(), client, kind)?
@@ -67,7 +66,7 @@ impl CommandContext<'_> {
             {
                 self.record_progress(kind, after, cache, now)?
             },
-            _ if is_device && matches!(change.record, RecordChange::Remove) => {
+            _ if device.is_some() && matches!(change.record, RecordChange::Remove) => {
                 history::delete_all(self.shard.rows(), client)?
             },
             _ => None,
@@ -100,6 +99,7 @@ impl CommandContext<'_> {
                 device: &device,
                 request: request.as_ref(),
                 before: &before,
+                is_configuration: rules.configuration.is_config_shadow(kind),
                 is_from_device: request
                     .as_ref()
                     .is_some_and(|request| author.reports_for(&device, &request.origin)),
@@ -125,23 +125,31 @@ impl CommandContext<'_> {
         before: &Shadow,
         after: &Shadow,
         edit: Edit,
-        is_device: bool,
+        device: Option<&DeviceRecord>,
     ) -> Result<Option<Write>, Refused> {
         if self.shard.common.oldest_release() < Release::V0_4 {
             return Ok(None);
         }
-        let stored = history::get(self.shard.rows(), self.slot.id(), kind)?;
-        // Deleting the shadow of a deleted device must not preserve its state for a successor.
-        if stored.is_none() && !is_device && !after.exists() {
-            return Ok(None);
-        }
+        let client = self.slot.id();
+        let entries_max = self.shard.common.config.changes.history_entries;
+        let stored = history::get(self.shard.rows(), client, kind)?;
+        let has_row = stored.is_some();
 
         // Versions start again after a tombstone has expired.
-        let mut next = stored
-            .filter(|_| !before.is_expired_tombstone(edit.at))
-            .unwrap_or_default();
-        next.record(before, after, edit);
-        history::put(self.slot.id(), kind, &next).map(Some)
+        let next = stored
+            .filter(|stored| stored.belongs_to(device) && !before.is_expired_tombstone(edit.at))
+            .or_else(|| History::start(before, after, device));
+        let Some(mut next) = next.filter(|_| entries_max > 0) else {
+            return Ok(has_row.then(|| history::delete(client, kind)));
+        };
+        next.record(before, after, edit, device);
+        next.trim(entries_max);
+        history::put(client, kind, &next).map(Some)
+    }
+
+    pub(super) async fn delete_history(&self, kind: &ShadowKind) -> Result<(), Refused> {
+        self.persist(vec![history::delete(self.slot.id(), kind)], true)
+            .await
     }
 
     fn record_progress(

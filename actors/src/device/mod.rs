@@ -61,6 +61,8 @@ pub(crate) enum Work {
     Expire(Expired),
     /// A site sync job.
     Sync(Box<sync::SyncCommand>),
+    /// Deletes the history of a shadow's `desired`.
+    DeleteHistory(ShadowKind),
 }
 
 /// Expired data of a device. The actor checks again before removing it.
@@ -186,9 +188,12 @@ async fn work(
     let (alarm, roll) = match &work {
         Work::Alarm(alarm) => (Some(*alarm), None),
         Work::CheckConnection(roll) => (None, Some(Arc::clone(roll))),
-        Work::Input(_) | Work::Shadow(_) | Work::Review(_) | Work::Expire(_) | Work::Sync(_) => {
-            (None, None)
-        },
+        Work::Input(_)
+        | Work::Shadow(_)
+        | Work::Review(_)
+        | Work::Expire(_)
+        | Work::Sync(_)
+        | Work::DeleteHistory(_) => (None, None),
     };
     let asker = Responder(Mutex::new(Some(reply)));
     let within = shard.common.config.connect_within;

@@ -83,7 +83,11 @@ impl Job {
 
     fn author(&self) -> Author {
         if let Some(caller) = &self.caller {
-            return caller.clone();
+            return if caller.kind == AuthorKind::App {
+                Author::new(AuthorKind::Bridge, &caller.name)
+            } else {
+                caller.clone()
+            };
         }
         let publisher = self
             .message
@@ -94,10 +98,10 @@ impl Job {
                 if self.speaker == MessageSource::Other
                     && client.as_str() != self.device.as_str() =>
             {
-                Author::new(AuthorKind::App, client.as_str())
+                Author::new(AuthorKind::Bridge, client.as_str())
             },
             Some(_) => Author::new(AuthorKind::Device, self.device.as_str()),
-            None => Author::new(AuthorKind::System, "profile"),
+            None => Author::profile(),
         }
     }
 

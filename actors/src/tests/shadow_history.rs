@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use umbel_core::{
+    access::AccessScope,
     catalog::{Resource, Resources},
     changes::{
         Author, AuthorKind,
         history::{Edit, History, Progress, reaches_desired},
     },
     contracts::{Contract, ShadowWrite, Verdict},
-    device::Change,
+    device::{Attributes, Change, DeviceRecord, Kind},
     ids::Name,
     json::{Json, members},
+    query::Query,
     shadow::{self, Limits, Origin, Request, Shadow, ShadowKind, Verb},
     time::Timestamp,
 };
@@ -21,7 +23,7 @@ use super::{
     Fixture, OutboxCall, client, device, fast_config, request, router::net::TestCluster, version,
     wire_format::hex,
 };
-use crate::FleetRouter;
+use crate::{FleetRouter, caller};
 
 const AT: Timestamp = Timestamp::from_millis(5);
 
@@ -183,13 +185,15 @@ fn the_history_keeps_its_bytes() {
         warning: None,
     };
     let mut history = History::default();
-    history.record(&Shadow::default(), &after, edit);
+    history.record(&Shadow::default(), &after, edit, None);
     let parts = [
         "01077b2261223a317d",
         "01010a7b2261223a6e756c6c7d",
         "05010161010900",
         "0001077b2261223a317d",
-        "0000",
+        "0100",
+        &hex(&Attributes::default()),
+        "00000000",
     ];
     assert_eq!(hex(&history), parts.concat());
     assert_eq!(hex(&Origin::Revert { version: 9 }), "0509");
@@ -221,7 +225,9 @@ async fn a_violation_publishes_only_a_rejection() {
 #[test]
 fn a_change_from_a_site_gets_only_a_warning() {
     let contract = Contract {
-        schema: Some(Json::Object(members(r#"{"required":["b"]}"#).unwrap())),
+        schema: Some(Json::Object(
+            members(r#"{"properties":{"a":false}}"#).unwrap(),
+        )),
         reserves_reported: true,
         ..Contract::default()
     };
@@ -230,6 +236,7 @@ fn a_change_from_a_site_gets_only_a_warning() {
         request: None,
         before: &Shadow::default(),
         is_from_device: false,
+        is_configuration: false,
         now: AT,
     };
     let after = updated(
@@ -266,5 +273,108 @@ async fn a_type_can_omit_metadata_from_every_message() {
                 .await,
             Ok(omits)
         );
+    }
+}
+
+#[tokio::test]
+async fn a_scoped_reader_sees_nothing_from_before_a_move() {
+    let world = Box::pin(with_contract(json!({}))).await;
+    let visible = async || {
+        let mut history = history(&world.router).await;
+        history.restrict(
+            &client("d"),
+            &AccessScope::Devices(Query::parse("site:b").unwrap()),
+        );
+        history.into_revisions()
+    };
+    send(&world.router, json!({"desired": {"key": "a", "pin": 1}})).await;
+    Box::pin(
+        world
+            .router
+            .set_attributes(&device("d"), r#"{"site":"b"}"#.into(), None),
+    )
+    .await
+    .unwrap();
+    assert_eq!(visible().await.len(), 0);
+
+    send(&world.router, json!({"desired": {"key": "b", "pin": null}})).await;
+    send(&world.router, json!({"desired": {"key": "c"}})).await;
+    let revisions = visible().await;
+    assert_eq!(revisions.len(), 2);
+    assert_eq!(revisions[1].changes.len(), 1);
+    assert_eq!(revisions[1].changes[0].before, None);
+}
+
+#[test]
+fn a_state_that_is_older_than_the_device_cannot_be_restored() {
+    let successor = DeviceRecord::new(Kind::Device, Timestamp::from_millis(6));
+    let before = updated(&Shadow::default(), &json!({"desired": {"a": 1}}));
+    assert_eq!(
+        History::start(&before, &Shadow::default(), Some(&successor)),
+        None
+    );
+
+    let after = updated(&before, &json!({"desired": {"a": 2}}));
+    let edit = Edit {
+        at: AT,
+        author: Author::profile(),
+        restored_from: None,
+        warning: None,
+    };
+    let mut history = History::start(&before, &after, Some(&successor)).unwrap();
+    history.record(&before, &after, edit, Some(&successor));
+    assert_eq!(history.into_revisions().len(), 1);
+}
+
+#[tokio::test]
+async fn a_device_can_clear_required_values_one_at_a_time() {
+    let world = Box::pin(with_contract(json!({"desired": {"required": ["a", "c"]}}))).await;
+    send(&world.router, json!({"desired": {"a": 1, "b": 1}})).await;
+    for name in ["a", "b"] {
+        send(
+            &world.router,
+            json!({"desired": {name: null}, "reported": {name: 1}}),
+        )
+        .await;
+    }
+    assert!(matches!(
+        progress(&world.router).await[..],
+        [_, _, Progress::Followed(_)]
+    ));
+}
+
+#[tokio::test]
+async fn a_profile_reports_for_the_device() {
+    for author in [Author::profile(), Author::new(AuthorKind::Bridge, "hub")] {
+        let world = Box::pin(with_contract(json!({"reported_by": "device"}))).await;
+        let report = Box::pin(world.shadow("d", update(&json!({"reported": {"a": 1}}))));
+        assert_eq!(
+            version(&caller::with_author(author, report).await.unwrap()),
+            1
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_history_can_be_disabled() {
+    let mut config = fast_config();
+    config.changes.history_entries = 0;
+    let world = Fixture::new(config).await;
+    send(&world.router, json!({"desired": {"a": 1}})).await;
+    assert_eq!(history(&world.router).await, History::default());
+}
+
+#[tokio::test]
+async fn every_node_can_delete_the_history() {
+    let net = TestCluster::new(3).await;
+    for node in 1..=3 {
+        let router = net.router(node);
+        send(&router, json!({"desired": {"a": node}})).await;
+        assert_ne!(history(&router).await, History::default());
+        router
+            .delete_shadow_history(&device("d"), ShadowKind::Classic)
+            .await
+            .unwrap();
+        assert_eq!(history(&router).await, History::default());
     }
 }

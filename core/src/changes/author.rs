@@ -29,6 +29,8 @@ pub enum AuthorKind {
     Site,
     /// Umbel itself, for example after a timeout.
     System,
+    /// An app whose message a profile has accepted as the state of the device.
+    Bridge,
 }
 
 impl AuthorKind {
@@ -37,7 +39,7 @@ impl AuthorKind {
         match self {
             Self::Device => "device",
             Self::User => "user",
-            Self::App => "app",
+            Self::App | Self::Bridge => "app",
             Self::Rule => "rule",
             Self::Rollout => "rollout",
             Self::Site => "site",
@@ -52,6 +54,11 @@ impl Author {
             kind,
             name: name.into(),
         }
+    }
+
+    /// The author of the state that a profile derives without a message, such as `connected`.
+    pub fn profile() -> Self {
+        Self::new(AuthorKind::System, "profile")
     }
 
     /// Attributes an input of `client`. `caller` is the user or the component that sent it, if known.
@@ -92,14 +99,16 @@ impl Author {
         author.unwrap_or_else(|| Self::new(AuthorKind::System, "umbel"))
     }
 
-    /// Whether a shadow request carries the device's own state. A rule may have converted it, and an
-    /// import copies it from AWS.
+    /// Whether a shadow request carries the device's own state. A rule or a profile may have converted
+    /// it, and an import copies it from AWS.
     pub fn reports_for(&self, device: &DeviceId, origin: &Origin) -> bool {
         if let Origin::Rule { cause, .. } = origin {
             return cause.origin.as_ref().map(ClientId::as_str) == Some(device.as_str());
         }
         *origin == Origin::Import
             || (self.kind == AuthorKind::Device && *self.name == *device.as_str())
+            || self.kind == AuthorKind::Bridge
+            || *self == Self::profile()
     }
 
     fn client(client: &ClientId, kind: Kind) -> Self {

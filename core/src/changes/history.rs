@@ -7,15 +7,17 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::Author;
+use super::{Author, Registration, visibility::covers};
 use crate::{
+    access::AccessScope,
     contracts::Violation,
+    device::{DeviceRecord, Kind},
+    ids::ClientId,
     json::{Json, JsonObject, apply_merge_patch, difference, escape_token, members},
     shadow::{self, Node, Object, Patch, Section, Shadow},
     time::Timestamp,
 };
 
-const ENTRIES_MAX: usize = 20;
 /// Limits the entries together, because each change rewrites all of them. The newest is always kept.
 const BYTES_MAX: usize = 64 << 10;
 
@@ -28,8 +30,12 @@ pub struct History {
     entries: VecDeque<Entry>,
     /// A shadow version that had the state before the oldest entry.
     base_version: u64,
-    /// Number of evicted entries.
+    /// Number of evicted or hidden entries.
     pub dropped: u64,
+    /// The state before the oldest entry may belong to another device or customer.
+    hides_base: bool,
+    /// The history began on an older shadow without a device, which a deleted device may have left.
+    is_orphaned: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +45,8 @@ pub struct Entry {
     pub edit: Edit,
     pub is_deletion: bool,
     pub progress: Progress,
+    /// The device at the time of the change. `None` if it equals that of the next newer entry.
+    registration: Option<Registration>,
 }
 
 /// The circumstances of a change.
@@ -78,13 +86,80 @@ pub struct FieldChange {
 }
 
 impl History {
+    /// Creates the history for a first change. Returns `None` if the change only clears the state
+    /// that a deleted device may have left.
+    pub fn start(before: &Shadow, after: &Shadow, device: Option<&DeviceRecord>) -> Option<Self> {
+        let is_inherited = before.desired().is_some()
+            && device.is_none_or(|device| before.updated_at() < device.created_at);
+        if is_inherited && after.desired().is_none() {
+            return None;
+        }
+        let hides_base = is_inherited && device.is_some();
+        Some(Self {
+            dropped: u64::from(hides_base),
+            hides_base,
+            is_orphaned: device.is_none() && before.version() > 0,
+            ..Self::default()
+        })
+    }
+
+    /// Replaces an unreadable history, which had at least one entry.
+    pub fn lost() -> Self {
+        Self {
+            dropped: 1,
+            ..Self::default()
+        }
+    }
+
+    /// Whether the history applies to the client that has the shadow's device ID now.
+    pub fn belongs_to(&self, record: Option<&DeviceRecord>) -> bool {
+        !self.is_orphaned || record.is_none_or(|record| record.kind != Kind::Device)
+    }
+
+    /// Hides the latest change that was made while the device was outside `scope`, and all older ones.
+    pub fn restrict(&mut self, client: &ClientId, scope: &AccessScope) {
+        let is_outside = |entry: &Entry| {
+            entry.registration.as_ref().is_some_and(|registration| {
+                let device = DeviceRecord {
+                    listed: registration.is_listed,
+                    attributes: registration.attributes.clone(),
+                    ..DeviceRecord::new(Kind::Device, entry.edit.at)
+                };
+                !covers(scope, client, Some(&device))
+            })
+        };
+        if let Some(visible) = self.entries.iter().position(is_outside) {
+            self.dropped += (self.entries.len() - visible) as u64;
+            self.entries.truncate(visible);
+            self.hides_base = true;
+        }
+    }
+
     /// Adds a change of `desired`.
-    pub fn record(&mut self, before: &Shadow, after: &Shadow, edit: Edit) {
+    pub fn record(
+        &mut self,
+        before: &Shadow,
+        after: &Shadow,
+        edit: Edit,
+        device: Option<&DeviceRecord>,
+    ) {
         // After a gap, the patches would produce states that never existed.
         if self.entries.is_empty() || self.desired.as_deref() != desired_json(before) {
             self.dropped += self.entries.len() as u64;
             self.entries.clear();
             self.base_version = before.version();
+        }
+
+        let registration = Some(Registration {
+            is_listed: device.is_some_and(|device| device.listed),
+            attributes: device
+                .map(|device| device.attributes.clone())
+                .unwrap_or_default(),
+        });
+        if let Some(previous) = self.entries.front_mut()
+            && previous.registration == registration
+        {
+            previous.registration = None;
         }
 
         let values = |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
@@ -96,20 +171,25 @@ impl History {
             edit,
             is_deletion: !after.exists(),
             progress: new_values(before, after).map_or(Progress::NotExpected, Progress::Pending),
+            registration,
         });
         self.update_progress(after, at);
+    }
 
-        while self.is_over_limit()
+    /// Evicts the oldest entries that exceed the count or the size limit.
+    pub fn trim(&mut self, entries_max: usize) {
+        while self.is_over_limit(entries_max)
             && let Some(oldest) = self.entries.pop_back()
         {
             self.base_version = oldest.version;
+            self.hides_base = false;
             self.dropped += 1;
         }
     }
 
-    fn is_over_limit(&self) -> bool {
+    fn is_over_limit(&self, entries_max: usize) -> bool {
         let bytes: usize = self.entries.iter().map(Entry::bytes).sum();
-        self.entries.len() > ENTRIES_MAX || (self.entries.len() > 1 && bytes > BYTES_MAX)
+        self.entries.len() > entries_max || (self.entries.len() > 1 && bytes > BYTES_MAX)
     }
 
     /// Returns whether a pending entry was resolved.
@@ -119,16 +199,12 @@ impl History {
             let Some(values) = entry.pending_values().and_then(parse_tree) else {
                 continue;
             };
-            let has_values = |section: Option<&Section>| {
-                shadow::delta(&values, section.map(Section::tree)).is_none()
-            };
-            // `reported` comes first, because many devices clear `desired` in their report.
-            entry.progress = if has_values(shadow.reported()) {
-                Progress::Followed(now)
-            } else if has_values(shadow.desired()) {
-                continue;
-            } else {
-                Progress::Superseded
+            // `reported` comes first, because many devices clear each desired value that they report.
+            let desired = shadow.desired().map(Section::tree);
+            entry.progress = match shadow::delta(&values, shadow.reported().map(Section::tree)) {
+                None => Progress::Followed(now),
+                Some(unreported) if shadow::delta(&unreported, desired).is_none() => continue,
+                Some(_) => Progress::Superseded,
             };
             has_changed = true;
         }
@@ -141,7 +217,7 @@ impl History {
             .any(|entry| entry.pending_values().is_some())
     }
 
-    /// Lists the states, newest first. Ends with the state before the oldest entry, unless that is empty.
+    /// Lists the states, newest first. Ends with the state before the oldest entry, unless that is empty or hidden.
     pub fn into_revisions(self) -> Vec<Revision> {
         let parse = |json: &str| members(json).unwrap_or_default();
         let mut desired = self.desired.as_deref().map(parse).unwrap_or_default();
@@ -157,7 +233,14 @@ impl History {
             desired = before;
         }
 
-        if !desired.is_empty() {
+        if self.hides_base {
+            if let Some(oldest) = revisions.last_mut() {
+                oldest.changes.retain_mut(|change| {
+                    change.before = None;
+                    change.after.is_some()
+                });
+            }
+        } else if !desired.is_empty() {
             revisions.push(Revision {
                 version: self.base_version,
                 desired,
@@ -179,7 +262,14 @@ impl Entry {
 
     fn bytes(&self) -> usize {
         let warning = self.edit.warning.as_ref();
+        let attributes: usize = self
+            .registration
+            .iter()
+            .flat_map(|device| device.attributes.tags.iter().chain(&device.attributes.free))
+            .map(|(name, value)| name.len() + value.len())
+            .sum();
         self.undo.len()
+            + attributes
             + self.pending_values().map_or(0, str::len)
             + warning.map_or(0, |warning| warning.pointer.len())
     }

@@ -91,7 +91,11 @@ impl ReadScope {
     }
 }
 
-fn covers(scope: &AccessScope, client: &ClientId, record: Option<&DeviceRecord>) -> bool {
+pub(super) fn covers(
+    scope: &AccessScope,
+    client: &ClientId,
+    record: Option<&DeviceRecord>,
+) -> bool {
     match (scope, record) {
         (AccessScope::Everything, _) => true,
         (AccessScope::Devices(selector), Some(record)) => {

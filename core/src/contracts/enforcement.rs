@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::Contract;
 use crate::{
     configurations::schema,
-    device::{Change, Effect, Reply},
+    device::{Change, Effect, Reply, VERSION},
     ids::DeviceId,
-    json::Json,
+    json::{Json, JsonObject},
     shadow::{self, Request, Section, Shadow, ShadowError},
     time::Timestamp,
 };
@@ -27,6 +27,8 @@ pub struct ShadowWrite<'a> {
     pub request: Option<&'a Request>,
     pub before: &'a Shadow,
     pub is_from_device: bool,
+    /// The shadow carries configurations.
+    pub is_configuration: bool,
     pub now: Timestamp,
 }
 
@@ -52,7 +54,7 @@ impl Contract {
             return Verdict::Rejected;
         }
 
-        let Some(violation) = self.violation(write.before, after) else {
+        let Some(violation) = self.violation(write, after) else {
             return Verdict::Accepted;
         };
         let Some(request) = write.request.filter(|_| !self.only_warns) else {
@@ -65,16 +67,32 @@ impl Contract {
         Verdict::Rejected
     }
 
-    fn violation(&self, before: &Shadow, after: &Shadow) -> Option<Violation> {
-        let schema = self.schema.as_ref()?;
+    fn violation(&self, write: &ShadowWrite<'_>, after: &Shadow) -> Option<Violation> {
+        let before = write.before.desired();
         let after = after.desired()?;
-        if before.desired().map(Section::json) == Some(after.json()) {
+        if self.schema.is_none() || before.map(Section::json) == Some(after.json()) {
             return None;
         }
+        let before = before.map(Section::values).unwrap_or_default();
+        self.validate(before, after.values(), write.is_configuration)
+    }
 
-        let values = |section: &Section| Json::Object(section.values());
-        let before = before.desired().map(values);
-        let error = schema::validate_change(schema, before.as_ref(), &values(after), "").err()?;
+    /// Validates the fields of `desired` that differ from `before`. `required` does not apply at the
+    /// top level, because devices clear `desired` and updates are partial.
+    pub fn validate(
+        &self,
+        before: JsonObject,
+        mut desired: JsonObject,
+        is_configuration: bool,
+    ) -> Option<Violation> {
+        let schema = self.schema.as_ref()?;
+        if is_configuration {
+            // Umbel adds this field to every configuration.
+            desired.remove(VERSION);
+        }
+        let before = Json::Object(before);
+        let error =
+            schema::validate_change(schema, Some(&before), &Json::Object(desired), "").err()?;
         Some(Violation {
             pointer: error.pointer,
             detail: error.detail,

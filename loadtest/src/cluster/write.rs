@@ -122,7 +122,7 @@ pub(super) async fn run(args: WriteArgs) -> Result<()> {
         let settings = if change_log {
             ""
         } else {
-            "[changes]\nenabled = false\n"
+            "[changes]\nenabled = false\nhistory_entries = 0\n"
         };
         let nodes = Nodes::start_with(&plan, settings).await?;
 

@@ -15,6 +15,7 @@ use super::{
 };
 
 const BYTES_MIN: u64 = 1 << 20;
+const HISTORY_ENTRIES_MAX: usize = 100;
 
 section!(
     /// The [change log](changes.md) of shadows, presence and the registry. Use the same values on all nodes.
@@ -27,6 +28,9 @@ section!(
         /// Maximum size of the records of all shards. The largest logs shrink first. A replica stores them in its state and in
         /// its snapshot. Default: 2% of the volume, and at most 256 MiB.
         max_size: Option<Size> = None,
+        /// Number of changes in the [history](shadows.md#history-and-undo) of each shadow, at most 100. 0 records no history.
+        /// Also applies if the log is disabled.
+        history_entries: usize = 20,
     }
 );
 
@@ -38,6 +42,9 @@ pub(super) fn resolve(raw: &Raw) -> Result<ChangeLogConfig, ConfigError> {
             "at least 1s; `changes.enabled = false` turns the log off",
         ));
     }
+    if changes.history_entries > HISTORY_ENTRIES_MAX {
+        return Err(invalid_value("changes.history_entries", "at most 100"));
+    }
     let bytes_max = match changes.max_size {
         Some(Size(..BYTES_MIN)) => return Err(invalid_value("changes.max_size", "at least 1MiB")),
         Some(Size(bytes)) => bytes,
@@ -48,5 +55,6 @@ pub(super) fn resolve(raw: &Raw) -> Result<ChangeLogConfig, ConfigError> {
         is_enabled: changes.enabled,
         keep: changes.keep.0,
         bytes_max,
+        history_entries: changes.history_entries,
     })
 }

@@ -1,4 +1,4 @@
-//! `umbel ctl shadow history` and `umbel ctl shadow revert`.
+//! `umbel ctl shadow history`, `clear-history` and `revert`.
 
 use clap::Args;
 use serde_json::{Value, json};
@@ -12,6 +12,9 @@ use super::{
     show::{Style, cell, items, pretty_document, text},
     table::{Cell, columns},
 };
+
+/// Each concurrent report changes the shadow's version, and costs one attempt.
+const UNDO_ATTEMPTS: usize = 10;
 
 /// Arguments that select a shadow.
 #[derive(Clone, Debug, Args)]
@@ -68,7 +71,9 @@ pub(super) async fn history(
     };
     let note = match number(&document, "dropped") {
         0 => String::new(),
-        dropped => format!("older changes that are no longer stored: {dropped}\n"),
+        dropped => format!(
+            "older changes that are no longer stored or are outside your scope: {dropped}\n"
+        ),
     };
     Ok(CommandOutput { out, note })
 }
@@ -78,20 +83,10 @@ pub(super) async fn revert(
     args: &RevertArgs,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let version = if let Some(version) = args.to {
-        version
-    } else {
-        let document = client.document(&args.shadow.path("versions"), &[]).await?;
-        list(&document, "items")
-            .get(1)
-            .map_or(0, |previous| number(previous, "version"))
+    let written = match args.to {
+        Some(version) => restore(client, &args.shadow, version, args.if_version).await?,
+        None => undo(client, args).await?,
     };
-
-    let body = json!({ "version": version }).to_string();
-    let path = args.shadow.path("revert");
-    let written = client
-        .send(Method::POST, &path, &[], Some(body), args.if_version)
-        .await?;
 
     let mut note = schema_warning(&written);
     for pointer in items(&written, "removed").map(text) {
@@ -101,6 +96,106 @@ pub(super) async fn revert(
         out: style.render(&written, show_written),
         note,
     })
+}
+
+pub(super) async fn clear(
+    client: &Client,
+    shadow: &ShadowArgs,
+) -> Result<CommandOutput, CommandError> {
+    client
+        .send(Method::DELETE, &shadow.path("versions"), &[], None, None)
+        .await?;
+    Ok(CommandOutput {
+        out: String::new(),
+        note: format!(
+            "deleted the history of the shadow {} of {}\n",
+            shadow.name, shadow.device
+        ),
+    })
+}
+
+async fn restore(
+    client: &Client,
+    shadow: &ShadowArgs,
+    version: u64,
+    if_version: Option<u64>,
+) -> Result<Value, CommandError> {
+    let body = json!({ "version": version }).to_string();
+    client
+        .send(
+            Method::POST,
+            &shadow.path("revert"),
+            &[],
+            Some(body),
+            if_version,
+        )
+        .await
+}
+
+/// Undoes the latest change, unless another change of `desired` arrives first.
+async fn undo(client: &Client, args: &RevertArgs) -> Result<Value, CommandError> {
+    let shadow = &args.shadow;
+    let mut first_target = None;
+    for _ in 0..UNDO_ATTEMPTS {
+        // The version is read first, so that the precondition also covers the history.
+        let path = [
+            "api",
+            "v1",
+            "devices",
+            &shadow.device,
+            "shadows",
+            &shadow.name,
+        ];
+        let current = match client.document(&path, &[]).await {
+            Err(CommandError::Refused { status: 404, .. }) => None,
+            document => Some(number(&document?, "version")),
+        };
+        let target = undo_target(&client.document(&shadow.path("versions"), &[]).await?)?;
+        if *first_target.get_or_insert(target) != target {
+            break;
+        }
+
+        match restore(client, shadow, target, args.if_version.or(current)).await {
+            Err(CommandError::Refused { status: 412, .. }) if args.if_version.is_none() => {},
+            result => return result,
+        }
+    }
+    Err(cannot_undo("another client is changing the shadow"))
+}
+
+/// Returns the version before the latest change.
+fn undo_target(history: &Json) -> Result<u64, CommandError> {
+    let Some((latest, older)) = list(history, "items").split_first() else {
+        return Err(CommandError::Refused {
+            status: 404,
+            detail: "nothing to undo: the shadow has no history".to_owned(),
+        });
+    };
+    let is_from_device =
+        field(latest, "author").is_some_and(|author| string(author, "kind") == "device");
+    let only_removes = list(latest, "changes")
+        .iter()
+        .all(|change| field(change, "after").is_none());
+    if is_from_device && only_removes {
+        return Err(cannot_undo(
+            "the device cleared desired values, and an undo would send them again",
+        ));
+    }
+
+    match older.first() {
+        Some(previous) => Ok(number(previous, "version")),
+        None if number(history, "dropped") == 0 => Ok(0),
+        None => Err(cannot_undo("the state before it is not in the history")),
+    }
+}
+
+fn cannot_undo(reason: &str) -> CommandError {
+    CommandError::Refused {
+        status: 409,
+        detail: format!(
+            "cannot undo the latest change: {reason}. Run `umbel ctl shadow history`, and choose a version with --to"
+        ),
+    }
 }
 
 /// Returns one row for each changed field. Only the first has the version, the time and the author.
@@ -188,6 +283,20 @@ mod tests {
     use umbel_core::json::members;
 
     use super::*;
+
+    #[test]
+    fn an_undo_neither_resends_cleared_values_nor_guesses_a_dropped_state() {
+        let removal = |kind: &str| json!({"author": {"kind": kind}, "changes": [{"before": 35}]});
+        for (history, target) in [
+            (json!({"items": [removal("user"), {"version": 3}]}), Some(3)),
+            (json!({"items": [removal("device"), {"version": 3}]}), None),
+            (json!({"items": [removal("user")], "dropped": 0}), Some(0)),
+            (json!({"items": [removal("user")], "dropped": 1}), None),
+        ] {
+            let history = Json::Object(members(&history.to_string()).unwrap());
+            assert_eq!(undo_target(&history).ok(), target);
+        }
+    }
 
     #[test]
     fn a_diff_keeps_every_digit_and_names_the_restored_version() {

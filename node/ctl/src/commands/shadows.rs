@@ -45,6 +45,8 @@ pub enum ShadowCommand {
     },
     /// Show who changed the desired state, and when the device followed.
     History(ShadowArgs),
+    /// Delete the history of the desired state. The shadow stays.
+    ClearHistory(ShadowArgs),
     /// Restore an earlier desired state as a new version.
     #[command(alias = "undo")]
     Revert(RevertArgs),
@@ -83,6 +85,7 @@ pub(super) async fn run(
             Ok(stdout_output(show_shadow(&shadow, style)))
         },
         ShadowCommand::History(shadow) => shadow_history::history(client, &shadow, style).await,
+        ShadowCommand::ClearHistory(shadow) => shadow_history::clear(client, &shadow).await,
         ShadowCommand::Revert(args) => shadow_history::revert(client, &args, style).await,
         ShadowCommand::Export => {
             let response = client

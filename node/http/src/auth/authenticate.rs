@@ -43,7 +43,7 @@ pub(crate) struct AuthContext {
     /// Set for a remote caller on the plaintext listener, which may use only the open routes.
     pub(super) is_far: bool,
     /// The device and its policy, for certificate authentication.
-    pub(super) device: Option<Caller>,
+    pub(crate) device: Option<Caller>,
     /// The session secret, if it is due for rotation.
     due: Option<Secret>,
 }

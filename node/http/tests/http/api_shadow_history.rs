@@ -88,6 +88,7 @@ async fn a_successor_sees_no_history() {
             api.send("DELETE", &format!("/api/v1/devices/oven{query}"), &[], "")
                 .await;
         }
+        set(&api, "desired", json!({"a": 2})).await;
         api.node.add_device("oven", "{}").await;
         assert_eq!(history(&api).await, json!([]), "{queries:?}");
     }
@@ -117,6 +118,7 @@ async fn a_schema_rejects_only_changed_fields_and_names_them() {
     declare(&api, json!({"desired": schema})).await;
     let contract = api.get(&format!("{SHADOW}/contract")).await.json();
     assert_eq!(contract["desired"], schema);
+    assert_eq!(contract["violation"]["pointer"], "/a");
 
     for (field, value) in [("a", json!(6)), ("b", json!({"d": 1})), ("old", json!(2))] {
         let problem = set(&api, "desired", json!({field: value})).await;
@@ -193,4 +195,14 @@ async fn an_invalid_contract_is_rejected_with_its_location() {
             format!("#/spec/shadows/{location}")
         );
     }
+}
+
+#[tokio::test]
+async fn deleting_the_history_keeps_the_shadow() {
+    let api = oven().await;
+    set(&api, "desired", json!({"a": "secret"})).await;
+    set(&api, "desired", json!({"a": 1})).await;
+    assert_eq!(api.send("DELETE", VERSIONS, &[], "").await.status, 204);
+    assert_eq!(history(&api).await, json!([]));
+    assert_eq!(api.get(SHADOW).await.json()["desired"], json!({"a": 1}));
 }

@@ -123,6 +123,11 @@ detects conflicting writes.
           Saved with a schema warning: <code>{dottedPath(warning.pointer) || 'desired'}</code>
           {warning.detail}
         </p>
+      {:else if contract?.violation}
+        <p class="notice warn">
+          The stored state violates the schema: <code>{dottedPath(contract.violation.pointer) || 'desired'}</code>
+          {contract.violation.detail}
+        </p>
       {/if}
       {#if change !== undefined}
         <div class="stack tight">

@@ -21,11 +21,12 @@
   );
   const shadow = load((signal) => readShadow(id, name, signal), { on: ['shadow'] });
   const history = load((signal) => readHistory(id, name, signal), { on: ['shadow'] });
-  const contract = load((signal) => readContract(id, name, signal), { on: ['catalog', 'attributes'] });
+  const contract = load((signal) => readContract(id, name, signal), { on: ['catalog', 'attributes', 'shadow'] });
 
   function reload() {
     shadow.reload();
     history.reload();
+    contract.reload();
   }
 </script>
 

@@ -3,9 +3,16 @@
 use axum::{Json, extract::State};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, value::RawValue};
+use umbel_core::{
+    contracts::{Contract, Violation},
+    json::JsonObject,
+};
 use utoipa::ToSchema;
 
-use super::model::raw;
+use super::{
+    model::{ShadowViolation, raw},
+    read, sections,
+};
 use crate::{
     api::{
         Context,
@@ -50,6 +57,9 @@ pub(super) struct ShadowContract {
     reported_by: &'static str,
     /// Whether MQTT messages include `metadata`.
     metadata: bool,
+    /// The first field of the current `desired` that violates the schema. The value may be older than the schema or the device.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    violation: Option<ShadowViolation>,
 }
 
 /// Get the schema and the other rules of a shadow.
@@ -74,6 +84,7 @@ pub(super) async fn get(
         .as_ref()
         .and_then(|device| devices.contract(device, &path.shadow()))
         .unwrap_or_default();
+    let violation = current_violation(&context, &path, &contract).await?;
 
     Ok(Json(ShadowContract {
         device_type: device
@@ -91,5 +102,26 @@ pub(super) async fn get(
             "any"
         },
         metadata: !contract.omits_metadata,
+        violation: violation.map(Into::into),
+    }))
+}
+
+async fn current_violation(
+    context: &Context,
+    path: &ShadowPath,
+    contract: &Contract,
+) -> Result<Option<Violation>, Problem> {
+    if contract.schema.is_none() {
+        return Ok(None);
+    }
+    let state = read(context, path).await?.map(sections).transpose()?;
+    let desired = state
+        .as_ref()
+        .and_then(|state| state.get("desired")?.as_object());
+
+    let plan = context.services.fleet.local().configurations();
+    let is_configuration = plan.delivery().is_config_shadow(&path.shadow());
+    Ok(desired.and_then(|desired| {
+        contract.validate(JsonObject::default(), desired.clone(), is_configuration)
     }))
 }

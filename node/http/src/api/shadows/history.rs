@@ -3,7 +3,7 @@
 use axum::{
     Extension, Json,
     extract::State,
-    http::{HeaderMap, header},
+    http::{HeaderMap, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use umbel_core::{
     json::{self, JsonObject, difference},
     shadow::{Origin, Request, Verb},
 };
-use umbel_services::time::Moment;
+use umbel_services::{access::Scope, time::Moment};
 use utoipa::ToSchema;
 
 use super::{
@@ -33,6 +33,7 @@ use crate::{
         openapi::problems::{DeviceErrors, WriteErrors},
     },
     audit::Change,
+    auth::AuthContext,
     etag::{self, Preconditions},
     problem::{Kind, Problem},
 };
@@ -42,7 +43,7 @@ use crate::{
 pub(super) struct ShadowVersions {
     /// The states, newest first. The state before the oldest change comes last, without a time and an author, unless it is empty.
     items: Vec<ShadowVersion>,
-    /// The number of older changes that are no longer stored.
+    /// The number of older changes that are no longer stored, or are outside the caller's scope.
     dropped: u64,
 }
 
@@ -152,7 +153,7 @@ impl From<Revision> for ShadowVersion {
 
 /// List the recent changes of a shadow's desired state.
 ///
-/// Returns up to 20 changes with their authors. The list is empty for an unknown shadow.
+/// Returns the changes with their authors. A caller with a device scope gets those since the device entered the scope. The list is empty for an unknown shadow.
 #[umbel_macros::route(
     get,
     path = "/api/v1/devices/{id}/shadows/{name}/versions",
@@ -164,9 +165,12 @@ impl From<Revision> for ShadowVersion {
 )]
 pub(super) async fn versions(
     State(context): State<Context>,
+    Extension(auth): Extension<AuthContext>,
     PathParams(path): PathParams<ShadowPath>,
+    scope: Scope,
 ) -> Result<Json<ShadowVersions>, Problem> {
-    let history = load(&context, &path).await?;
+    reject_device(&auth)?;
+    let history = load(&context, &path, &scope).await?;
     Ok(Json(ShadowVersions {
         dropped: history.dropped,
         items: history
@@ -175,6 +179,30 @@ pub(super) async fn versions(
             .map(Into::into)
             .collect(),
     }))
+}
+
+/// Delete the history of a shadow's desired state.
+///
+/// Keeps the shadow. To erase a value, remove it from `desired` first.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/devices/{id}/shadows/{name}/versions",
+    permission = Device(Shadows, Delete),
+    audit = ("shadow", "clear-history"),
+    operation_id = "deleteShadowVersions",
+    tag = "shadows",
+    params(ShadowPath),
+    responses((status = 204, description = "Deleted"), WriteErrors)
+)]
+pub(super) async fn delete(
+    State(context): State<Context>,
+    Extension(auth): Extension<AuthContext>,
+    PathParams(path): PathParams<ShadowPath>,
+) -> Result<StatusCode, Problem> {
+    reject_device(&auth)?;
+    let fleet = &context.services.fleet;
+    fleet.delete_shadow_history(&path.id, path.shadow()).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Restore an earlier desired state.
@@ -197,13 +225,16 @@ pub(super) async fn versions(
 )]
 pub(super) async fn revert(
     State(context): State<Context>,
+    Extension(auth): Extension<AuthContext>,
     PathParams(path): PathParams<ShadowPath>,
+    scope: Scope,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
+    reject_device(&auth)?;
     let conditions = Preconditions::read(&headers)?;
     let ShadowRevert { version } = body::parse_body(&headers, &body)?;
-    let wanted = find_state(load(&context, &path).await?, version)?;
+    let wanted = find_state(load(&context, &path, &scope).await?, version)?;
     let current = read(&context, &path).await?;
     let current_version = current.as_ref().map(|current| current.version);
     conditions.check(current_version)?;
@@ -243,12 +274,24 @@ pub(super) async fn revert(
     Ok((Extension(audit), tag, Json(reverted)).into_response())
 }
 
-async fn load(context: &Context, path: &ShadowPath) -> Result<History, Problem> {
+/// A device has no scope, so its current holder would see the values of a previous customer.
+fn reject_device(auth: &AuthContext) -> Result<(), Problem> {
+    if auth.device.is_some() {
+        return Err(Problem::new(Kind::Forbidden).with_detail(
+            "a device certificate cannot access the shadow history: use an API token",
+        ));
+    }
+    Ok(())
+}
+
+async fn load(context: &Context, path: &ShadowPath, scope: &Scope) -> Result<History, Problem> {
     let fleet = &context.services.fleet;
-    fleet.shadow_history(&path.id, path.shadow()).await?.ok_or_else(|| {
+    let mut history = fleet.shadow_history(&path.id, path.shadow()).await?.ok_or_else(|| {
         Problem::new(Kind::Conflict)
             .with_detail("the shadow history needs release 0.4 on every node, without `cluster.hold_release`")
-    })
+    })?;
+    history.restrict(&path.id.clone().into(), &scope.0);
+    Ok(history)
 }
 
 fn find_state(history: History, version: u64) -> Result<JsonObject, Problem> {

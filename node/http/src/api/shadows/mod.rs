@@ -55,6 +55,7 @@ pub(super) fn routes() -> Vec<Route> {
         patch,
         delete,
         history::versions,
+        history::delete,
         history::revert,
         contract::get
     ]
