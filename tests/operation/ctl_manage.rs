@@ -199,7 +199,7 @@ fn status_shows_a_missing_node_and_degraded_shards() {
     let node = cluster.node(0);
     eventually("status names the problems and still succeeds", || {
         let status = node.umbel(&["ctl", "--server", &node.server(), "status"]);
-        let is_shown = status.out.contains(&missing) && status.out.contains("shards   DEGRADED");
+        let is_shown = status.out.contains(&missing) && status.out.contains("shards    DEGRADED");
         (is_shown && status.code == Some(0)).then_some(())
     });
 }
