@@ -411,7 +411,7 @@ export interface paths {
         get?: never;
         /**
          * Upload a firmware file, and create its artifact.
-         * @description Succeeds once the file is on three nodes, or on all nodes of a smaller cluster. Idempotent.
+         * @description Succeeds once the file is on a majority of the nodes, or on three. Idempotent.
          */
         put: operations["uploadArtifact"];
         post?: never;
@@ -430,7 +430,7 @@ export interface paths {
         };
         /**
          * Download an artifact by a signed URL.
-         * @description Supports a single `Range`.
+         * @description Supports a single `Range`. Ignores unknown query parameters.
          */
         get: operations["downloadArtifact"];
         put?: never;
@@ -806,6 +806,27 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/changes": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Read the change feed.
+         * @description Lists the committed changes of shadows, presence and the registry after a cursor. A cursor works on every node. Shadow changes
+         *     also need `read` permission on shadows. After a 410, start again with an export.
+         */
+        get: operations["listChanges"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/channels": {
         parameters: {
             query?: never;
@@ -958,6 +979,23 @@ export interface paths {
         };
         /** Get a summary of the cluster. */
         get: operations["getCluster"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/cluster/artifact-status": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Get the state of each artifact's file. */
+        get: operations["getArtifactStatus"];
         put?: never;
         post?: never;
         delete?: never;
@@ -2170,6 +2208,66 @@ export interface paths {
         patch: operations["patchShadow"];
         trace?: never;
     };
+    "/api/v1/devices/{id}/shadows/{name}/contract": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Get the schema and the other rules of a shadow.
+         * @description The device's type declares them. Returns the defaults if it declares nothing. The shadow does not have to exist.
+         */
+        get: operations["getShadowContract"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/devices/{id}/shadows/{name}/revert": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Restore an earlier desired state.
+         * @description Replaces `desired` in a new version, and keeps `reported`. Creates the shadow again if it was deleted.
+         */
+        post: operations["revertShadow"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/devices/{id}/shadows/{name}/versions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the recent changes of a shadow's desired state.
+         * @description Returns up to 20 changes with their authors. The list is empty for an unknown shadow.
+         */
+        get: operations["listShadowVersions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/devices/{id}/timeline": {
         parameters: {
             query?: never;
@@ -2286,8 +2384,8 @@ export interface paths {
         };
         /**
          * Stream change events.
-         * @description Each event is named after the kind of change. A `lagged` event marks lost events. The stream ends when the caller loses
-         *     permission to read it.
+         * @description Each event is named after the kind of change. A `lagged` event marks a gap. With `resume`, it has `"replayed": true` if the
+         *     missed changes of shadows, presence and the registry follow. The stream ends when the caller loses permission to read it.
          */
         get: operations["streamEvents"];
         put?: never;
@@ -3508,6 +3606,27 @@ export interface paths {
         };
         /** List the stored revisions of a resource. */
         get: operations["listSettingRevisions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/shadows/export": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Export all shadows.
+         * @description Each line has `device` and the fields of a shadow change. The last line has the `kind` `end`, and the `cursor` from which the
+         *     change feed continues. After an error, the server aborts the connection without that line.
+         */
+        get: operations["exportShadows"];
         put?: never;
         post?: never;
         delete?: never;
@@ -4779,6 +4898,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ArtifactSpec"];
         };
+        /** @description The replicas of an artifact's file. */
+        ArtifactFile: {
+            /** @description The reachable nodes without an intact replica. */
+            missing_on: number[];
+            /** @description The name of the artifact. */
+            name: string;
+            /** @description `ok`, `incomplete` if a node has no intact replica, or `missing` if no reachable node has one. */
+            state: string;
+        };
         /** @description A resource. */
         ArtifactResource: {
             /** @description When the resource was last changed. */
@@ -4825,10 +4953,12 @@ export interface components {
             /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["ArtifactResource"][];
         };
-        /** @description A firmware file. An upload creates it, and only its description can change. */
+        /** @description A firmware file. An upload creates it, and only its description and device types can change. */
         ArtifactSpec: {
             /** @description A free-text description. */
             description?: string;
+            /** @description The device types that can install the file. Rollouts skip all other devices. Default: all devices. */
+            device_types?: string[];
             /** @description The SHA-256 of the file, in hexadecimal. */
             sha256: string;
             /** @description A signature of the file, in Base64. Devices verify it. */
@@ -4843,6 +4973,15 @@ export interface components {
              * @example 2.1.0
              */
             version: string;
+        };
+        /** @description The state of the firmware files on the reachable nodes. */
+        ArtifactStatus: {
+            /** @description One entry for each artifact. */
+            files: components["schemas"]["ArtifactFile"][];
+            /** @description Whether all files are `ok`. */
+            healthy: boolean;
+            /** @description The state as one line of text. */
+            summary: string;
         };
         /** @description A download URL that needs no other credentials. */
         ArtifactUrl: {
@@ -5439,6 +5578,81 @@ export interface components {
         } | {
             /** @enum {string} */
             kind: "released";
+        };
+        /** @description The author of a change. */
+        ChangeAuthor: {
+            /** @description `device`, `user`, `app`, `rule`, `rollout`, `site` or `system`. */
+            kind: string;
+            /** @description The name of the user, token, client, rule, rollout or site. */
+            name: string;
+        };
+        /** @description The state after a change. */
+        ChangeContent: {
+            /** @description Whether the shadow was deleted. */
+            deleted: boolean;
+            /** @description The whole desired state. */
+            desired: Record<string, unknown>;
+            /** @enum {string} */
+            kind: "shadow";
+            /** @description The whole reported state. */
+            reported: Record<string, unknown>;
+            /** @description The shadow name, or `$classic` for the classic shadow. */
+            shadow: string;
+            /**
+             * Format: int64
+             * @description The shadow version.
+             */
+            version: number;
+        } | {
+            /** @description Whether the client is an app. */
+            app: boolean;
+            /**
+             * Format: int64
+             * @description The epoch of the connection.
+             */
+            epoch: number;
+            /** @enum {string} */
+            kind: "presence";
+            /** @description The reason for the state. */
+            reason: string;
+            state: components["schemas"]["State"];
+        } | {
+            /** @enum {string} */
+            kind: "attributes";
+            /** @description The type, site, groups, tags and other fields that are set. */
+            registration: Record<string, unknown>;
+            /**
+             * Format: int64
+             * @description The new revision.
+             */
+            revision: number;
+        } | {
+            /** @enum {string} */
+            kind: "deleted";
+        } | {
+            /** @enum {string} */
+            kind: "left_scope";
+        };
+        /** @description A page of the change feed. */
+        ChangeFeedPage: {
+            /** @description The cursor for the next request. It can advance even if `items` is empty. */
+            cursor: string;
+            /** @description The changes. Those of one device are in commit order. */
+            items: components["schemas"]["ChangeRecord"][];
+            /** @description Whether further changes may be ready now. */
+            more: boolean;
+            /** @description The shards whose owner did not respond. Their changes follow on a later page. */
+            unavailable_shards: number[];
+        };
+        /** @description A committed change. */
+        ChangeRecord: components["schemas"]["ChangeContent"] & {
+            /** @description The time of the change. */
+            at: components["schemas"]["Moment"];
+            author: components["schemas"]["ChangeAuthor"];
+            /** @description The device ID, or the client ID of an app. */
+            device: string;
+            /** @description A unique ID, which is the same on every node. */
+            id: string;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ChannelDefinition: {
@@ -6480,7 +6694,7 @@ export interface components {
             /**
              * Format: int64
              * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
-             *     different number on another node.
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
              */
             sequence: number;
         };
@@ -6555,7 +6769,7 @@ export interface components {
              * @description Number of times that the execution was queued.
              */
             attempts: number;
-            /** @description The device's `reasonCode`. */
+            /** @description The device's `reasonCode`, or Umbel's code for a wait or a skip, such as `WRONG_DEVICE_TYPE`. */
             code?: string | null;
             /** @description For a command to a single device: the command name. */
             command?: string | null;
@@ -6569,7 +6783,7 @@ export interface components {
             /** @description For a command to a single device: the command ID. */
             id?: string | null;
             queued_at?: null | components["schemas"]["Moment"];
-            /** @description Why the execution failed or was skipped. Kept after a rollback. */
+            /** @description Why the execution waits, failed or was skipped. Kept after a rollback. */
             reason?: string | null;
             /** @description The device's `result`. */
             result?: unknown;
@@ -8163,6 +8377,15 @@ export interface components {
              */
             rights?: components["schemas"]["Right"][];
         };
+        /** @description An artifact as it was when the rollout was saved. */
+        RolloutArtifact: {
+            /** @description The name of the artifact. */
+            name: string;
+            /** @description The SHA-256 of the file, in hexadecimal. */
+            sha256: string;
+            /** @description The firmware version. */
+            version: string;
+        };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         RolloutDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -8277,6 +8500,8 @@ export interface components {
         RolloutStatus: {
             /** @description The type of action: the key in the rollout's `action`. */
             action: string;
+            /** @description The files that the job is pinned to. Omitted if it has none, or if release 0.3 saved the rollout. */
+            artifacts?: components["schemas"]["RolloutArtifact"][];
             /**
              * @description Execution counts by status. Omitted in the response to an action such as pause, while a shard owner is unreachable, and
              *     for callers with a device scope.
@@ -8639,6 +8864,71 @@ export interface components {
              */
             version: number;
         };
+        /** @description The rules that apply to a shadow. */
+        ShadowContract: {
+            /** @description The JSON Schema of `desired`. */
+            desired?: Record<string, unknown> | null;
+            /** @description Whether MQTT messages include `metadata`. */
+            metadata: boolean;
+            /** @description The clients that may change `reported`: `any` or `device`. */
+            reported_by: string;
+            /** @description The type of the device. */
+            type?: string | null;
+            /** @description `enforce` or `warn`. */
+            validation: string;
+        };
+        /** @description The rules for one shadow of the devices of a type. */
+        ShadowContractSpec: {
+            /** @description A JSON Schema for `desired`, with the same keywords as the schema of a configuration. */
+            desired?: Record<string, unknown>;
+            /**
+             * @description Whether MQTT messages include `metadata`.
+             * @default true
+             */
+            metadata?: boolean;
+            /**
+             * @description The clients that may change `reported`: `any` or `device`.
+             * @default any
+             */
+            reported_by?: string;
+            /**
+             * @description `enforce` rejects an update that violates the schema. `warn` accepts it with a warning.
+             * @default enforce
+             */
+            validation?: string;
+        };
+        /** @description A changed field. */
+        ShadowFieldChange: {
+            /** @description The new value. Omitted for a removed field. */
+            after?: unknown;
+            /** @description The old value. Omitted for a new field. */
+            before?: unknown;
+            /** @description A JSON pointer inside `desired`. */
+            pointer: string;
+        };
+        /** @description The desired state to restore. */
+        ShadowRevert: {
+            /**
+             * Format: int64
+             * @description A version in the shadow's history, or 0 for an empty state.
+             */
+            version: number;
+        };
+        /** @description The result of a revert. */
+        ShadowReverted: {
+            /** @description The device ID. */
+            device: string;
+            /** @description The shadow's name. */
+            name: string;
+            /** @description JSON pointers of the removed fields. A removal sends no delta, so the device keeps these values. */
+            removed: string[];
+            /**
+             * Format: int64
+             * @description The new shadow version.
+             */
+            version: number;
+            warning?: null | components["schemas"]["ShadowViolation"];
+        };
         /**
          * @description The two sections of a shadow.
          *
@@ -8651,6 +8941,48 @@ export interface components {
             /** @description The state that the device reported. */
             reported?: Record<string, unknown> | null;
         };
+        /** @description A desired state, and the change that led to it. */
+        ShadowVersion: {
+            at?: null | components["schemas"]["Moment"];
+            author?: null | components["schemas"]["ChangeAuthor"];
+            /** @description The differences from the previous state. */
+            changes: components["schemas"]["ShadowFieldChange"][];
+            /** @description Whether the change deleted the shadow. */
+            deleted: boolean;
+            /** @description The whole desired state. */
+            desired: Record<string, unknown>;
+            followed_at?: null | components["schemas"]["Moment"];
+            /**
+             * Format: int64
+             * @description The version that this change restored.
+             */
+            restored_from?: number | null;
+            /** @description The device's reaction: `followed`, `pending`, `superseded`, or `none` if the change set no value. */
+            status: string;
+            /**
+             * Format: int64
+             * @description The shadow version.
+             */
+            version: number;
+            warning?: null | components["schemas"]["ShadowViolation"];
+        };
+        /** @description The recent desired states of a shadow. */
+        ShadowVersions: {
+            /**
+             * Format: int64
+             * @description The number of older changes that are no longer stored.
+             */
+            dropped: number;
+            /** @description The states, newest first. The state before the oldest change comes last, without a time and an author, unless it is empty. */
+            items: components["schemas"]["ShadowVersion"][];
+        };
+        /** @description A field that violates the schema of the device type. */
+        ShadowViolation: {
+            /** @description The violated rule. */
+            detail: string;
+            /** @description A JSON pointer inside `desired`. */
+            pointer: string;
+        };
         /** @description The result of a shadow write. */
         ShadowWritten: {
             /** @description The device ID. */
@@ -8662,6 +8994,7 @@ export interface components {
              * @description The shadow version after this write. It serves as the `ETag`.
              */
             version: number;
+            warning?: null | components["schemas"]["ShadowViolation"];
         };
         /** @description A page of shadow names. */
         Shadows: {
@@ -10086,6 +10419,10 @@ export interface components {
              *     ]
              */
             searchable?: string[];
+            /** @description Schemas and other rules for the shadows of these devices, by shadow name. The classic shadow is `$classic`. */
+            shadows?: {
+                [key: string]: components["schemas"]["ShadowContractSpec"];
+            };
             /** @description Key-value pairs for scripts, as in AWS. */
             tags?: {
                 [key: string]: string;
@@ -11388,6 +11725,8 @@ export interface operations {
                 signature?: string;
                 /** @description A free-text description. */
                 description?: string;
+                /** @description The device types that can install the file. Default: those of the existing artifact, or else all devices. */
+                device_types?: string[];
             };
             header?: never;
             path: {
@@ -11421,6 +11760,8 @@ export interface operations {
             query?: {
                 /** @description The end of the URL's validity, as Unix time. */
                 expires?: string;
+                /** @description The device whose job has the URL. The download uses its quota. */
+                for_device?: string;
                 /** @description The signature of the URL. */
                 signature?: string;
             };
@@ -12388,6 +12729,33 @@ export interface operations {
             };
         };
     };
+    listChanges: {
+        parameters: {
+            query?: {
+                /** @description The cursor of the previous page or of an export, `now`, or `oldest`. Default: `now`. */
+                cursor?: string;
+                /** @description The maximum number of changes. */
+                limit?: number;
+                /** @description Seconds to wait if there is no change. Default: 0. */
+                wait?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of changes */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ChangeFeedPage"];
+                };
+            };
+        };
+    };
     listChannels: {
         parameters: {
             query?: {
@@ -12798,6 +13166,26 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Cluster"];
+                };
+            };
+        };
+    };
+    getArtifactStatus: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The files, and the nodes that lack them */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ArtifactStatus"];
                 };
             };
         };
@@ -15597,6 +15985,111 @@ export interface operations {
             };
         };
     };
+    getShadowContract: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+                /**
+                 * @description The shadow name, or `$classic` for the classic shadow.
+                 * @example $classic
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The rules */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ShadowContract"];
+                };
+            };
+        };
+    };
+    revertShadow: {
+        parameters: {
+            query?: never;
+            header?: {
+                /**
+                 * @description Apply the change only if the entity tag matches one of these.
+                 * @example "1"
+                 */
+                "If-Match"?: string;
+            };
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+                /**
+                 * @description The shadow name, or `$classic` for the classic shadow.
+                 * @example $classic
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ShadowRevert"];
+            };
+        };
+        responses: {
+            /** @description The state was restored */
+            200: {
+                headers: {
+                    /** @description The new version */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ShadowReverted"];
+                };
+            };
+        };
+    };
+    listShadowVersions: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+                /**
+                 * @description The shadow name, or `$classic` for the classic shadow.
+                 * @example $classic
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The history */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ShadowVersions"];
+                };
+            };
+        };
+    };
     getDeviceTimeline: {
         parameters: {
             query?: {
@@ -15823,10 +16316,12 @@ export interface operations {
                 kind?: string;
                 /** @description Only events of this device or app. */
                 client?: string;
+                /** @description Replay missed changes from the change log, on any node. Event IDs are then opaque text. Default: false. */
+                resume?: boolean;
             };
             header?: {
                 /**
-                 * @description Resume after this event
+                 * @description Resume after the event with this ID
                  * @example 42
                  */
                 "Last-Event-ID"?: string | null;
@@ -19013,6 +19508,26 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SettingRevisions"];
+                };
+            };
+        };
+    };
+    exportShadows: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description One line per shadow, and one with the cursor */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/x-ndjson": string;
                 };
             };
         };
