@@ -153,8 +153,12 @@ pub(crate) fn is_stable(world: &World) -> bool {
                 .is_some_and(|row| row.voters() == members.voters);
             let is_moving =
                 members.joint || status.shard != ShardId::META && !members.learners.is_empty();
-            let is_complete = members.voters.len()
-                >= world.running.len().min(world.settings.replicas.into())
+            let voters_min = match world.running.len().min(world.settings.replicas.into()) {
+                // The meta group keeps an odd number of voters.
+                4 if status.shard == ShardId::META => 3,
+                count => count,
+            };
+            let is_complete = members.voters.len() >= voters_min
                 && members
                     .voters
                     .iter()
