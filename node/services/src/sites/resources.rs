@@ -12,7 +12,7 @@ use umbel_core::{
     catalog::{Change, Conditions, Kind, Resource, Verb, mirror},
     cluster::Release,
     ids::Name,
-    json::Json,
+    json::{Json, members},
     provisioning::CaSpec,
     sites::{Conflict, ConflictReason, ConflictingWrite, FieldConflict, SyncItem, SyncSide},
     time::Timestamp,
@@ -47,7 +47,7 @@ fn contracts_key() -> Key {
 /// Omits the contracts for an older site, which would reject the whole type.
 fn fetched_spec(kind: Kind, resource: &Resource, keys: &[Key]) -> String {
     if kind == Kind::Type && keys.last() != Some(&contracts_key()) {
-        let mut fields = resource.fields();
+        let mut fields = members(&resource.spec).unwrap_or_default();
         if fields.remove("shadows").is_some() {
             return Json::Object(fields).to_text();
         }
