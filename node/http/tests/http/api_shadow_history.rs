@@ -181,8 +181,8 @@ async fn an_invalid_contract_is_rejected_with_its_location() {
         (json!({"a!": {}}), "a!"),
         (json!({"a": {"validation": "off"}}), "a/validation"),
         (
-            json!({"a": {"desired": {"maximun": 1}}}),
-            "a/desired/maximun",
+            json!({"a": {"desired": {"at_most": 1}}}),
+            "a/desired/at_most",
         ),
     ] {
         let body = json!({"spec": {"shadows": shadows}}).to_string();
