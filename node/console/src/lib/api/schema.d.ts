@@ -2257,12 +2257,16 @@ export interface paths {
         };
         /**
          * List the recent changes of a shadow's desired state.
-         * @description Returns up to 20 changes with their authors. The list is empty for an unknown shadow.
+         * @description Returns the changes with their authors. A caller with a device scope gets those since the device entered the scope. The list is empty for an unknown shadow.
          */
         get: operations["listShadowVersions"];
         put?: never;
         post?: never;
-        delete?: never;
+        /**
+         * Delete the history of a shadow's desired state.
+         * @description Keeps the shadow. To erase a value, remove it from `desired` first.
+         */
+        delete: operations["deleteShadowVersions"];
         options?: never;
         head?: never;
         patch?: never;
@@ -8876,6 +8880,7 @@ export interface components {
             type?: string | null;
             /** @description `enforce` or `warn`. */
             validation: string;
+            violation?: null | components["schemas"]["ShadowViolation"];
         };
         /** @description The rules for one shadow of the devices of a type. */
         ShadowContractSpec: {
@@ -8970,7 +8975,7 @@ export interface components {
         ShadowVersions: {
             /**
              * Format: int64
-             * @description The number of older changes that are no longer stored.
+             * @description The number of older changes that are no longer stored, or are outside the caller's scope.
              */
             dropped: number;
             /** @description The states, newest first. The state before the oldest change comes last, without a time and an author, unless it is empty. */
@@ -11760,8 +11765,6 @@ export interface operations {
             query?: {
                 /** @description The end of the URL's validity, as Unix time. */
                 expires?: string;
-                /** @description The device whose job has the URL. The download uses its quota. */
-                for_device?: string;
                 /** @description The signature of the URL. */
                 signature?: string;
             };
@@ -16087,6 +16090,35 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["ShadowVersions"];
                 };
+            };
+        };
+    };
+    deleteShadowVersions: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+                /**
+                 * @description The shadow name, or `$classic` for the classic shadow.
+                 * @example $classic
+                 */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Deleted */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };
