@@ -45,23 +45,21 @@ fn rest(pause: Duration) {
 /// A runtime with as many threads as there are processors.
 pub fn builder() -> Builder {
     umbel_storage::polling::coalesce();
-    batching_builder(COLLECT_MAX)
+    batching_builder(&BATCHING_DELAY_MS, COLLECT_MAX)
 }
 
 /// A runtime for latency-sensitive work that failure detection depends on.
 pub(crate) fn low_latency_builder() -> Builder {
-    batching_builder(PROMPT_COLLECT_MAX)
+    batching_builder(&BATCHING_DELAY_MS, PROMPT_COLLECT_MAX)
 }
 
-fn batching_builder(max_ms: u64) -> Builder {
+fn batching_builder(delay_ms: &'static AtomicU64, max_ms: u64) -> Builder {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(count()).enable_all();
     builder.thread_keep_alive(BLOCKING_THREAD_IDLE_MAX);
     let min_ms = number(COLLECT).unwrap_or_default().min(max_ms);
     builder.on_thread_park(move || {
-        let millis = BATCHING_DELAY_MS
-            .load(Ordering::Relaxed)
-            .clamp(min_ms, max_ms);
+        let millis = delay_ms.load(Ordering::Relaxed).clamp(min_ms, max_ms);
         if millis > 0 {
             rest(Duration::from_millis(millis));
         }
@@ -89,6 +87,23 @@ mod tests {
     use std::sync::{Arc, Barrier, mpsc};
 
     use super::*;
+
+    #[test]
+    fn an_idle_worker_waits_for_the_batching_delay_before_it_polls() {
+        static DELAY_MS: AtomicU64 = AtomicU64::new(20);
+        let mut builder = batching_builder(&DELAY_MS, 20);
+        let runtime = builder.worker_threads(1).build().unwrap();
+
+        let ten_timers = runtime.spawn(async {
+            let started = tokio::time::Instant::now();
+            for _ in 0..10 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            started.elapsed()
+        });
+
+        assert!(runtime.block_on(ten_timers).unwrap() >= Duration::from_millis(100));
+    }
 
     #[test]
     fn periodic_blocking_calls_do_not_keep_the_threads_of_a_burst_alive() {
