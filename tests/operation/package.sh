@@ -9,6 +9,7 @@ mount -t overlay overlay -o "lowerdir=/,upperdir=$layer/upper,workdir=$layer/wor
 root=$layer/root
 mount -t proc proc "$root/proc"
 mount --bind /dev "$root/dev"
+mount -t tmpfs tmpfs "$root/tmp"
 ip link set lo up
 cp "$package" "$root/umbel.deb"
 
