@@ -36,6 +36,10 @@ use crate::{
 /// the client should try another node.
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// An attempt of this duration has waited for a shard's owner. Together with the longest backoff,
+/// it is below [`RETRY_TIMEOUT`].
+const STALLED_ATTEMPT: Duration = Duration::from_secs(15);
+
 /// Unacknowledged packets at which a retrying session stops reading. A busy shard rejects the messages
 /// behind a rejected one, so the retries could not catch up with a steady stream.
 const BACKLOG_MAX: usize = 16;
@@ -138,8 +142,11 @@ impl Session {
         }
         trouble.is_rejected = outcome == Outcome::QuotaExceeded;
         if !trouble.is_rejected
-            && trouble.began.elapsed() < OUTAGE_TIMEOUT
-            && backpressure.has_ownerless_shard()
+            && is_delayed_by_outage(
+                trouble.began.elapsed(),
+                since.elapsed(),
+                backpressure.has_ownerless_shard(),
+            )
         {
             // If other nodes can reach that shard, the link checks move the client.
             trouble.since = Instant::now();
@@ -217,5 +224,29 @@ impl Session {
         }
         self.replies = replies;
         Ok(())
+    }
+}
+
+/// Returns whether an outage restarts [`RETRY_TIMEOUT`].
+///
+/// An attempt settles with its slowest part. A part that failed during an outage can therefore be
+/// reported when all shards have an owner again.
+fn is_delayed_by_outage(total: Duration, attempt: Duration, has_ownerless_shard: bool) -> bool {
+    total < OUTAGE_TIMEOUT && (has_ownerless_shard || attempt >= STALLED_ATTEMPT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_that_outlasts_an_outage_restarts_the_retry_timeout() {
+        let outage = Duration::from_secs(26);
+        assert!(is_delayed_by_outage(outage, outage, false));
+        assert!(!is_delayed_by_outage(OUTAGE_TIMEOUT, outage, false));
+
+        let brief = Duration::from_secs(2);
+        assert!(is_delayed_by_outage(outage, brief, true));
+        assert!(!is_delayed_by_outage(outage, brief, false));
     }
 }
