@@ -106,6 +106,14 @@ impl ClusterObservation {
         }
 
         let advice = match unhealthy.first() {
+            Some(other)
+                if !self.reports.contains_key(other) && !self.is_linked(self.me, *other) =>
+            {
+                format!(
+                    "node {} cannot check node {other} across their cut link, so ask another node or restore the link",
+                    self.me
+                )
+            },
             Some(other) => format!("wait until node {other} is up and its replicas are healthy"),
             None if !self.cut_links.is_empty() => {
                 "restore the links between the other nodes".to_owned()
@@ -150,15 +158,16 @@ impl ClusterObservation {
         })
     }
 
+    fn is_linked(&self, a: NodeId, b: NodeId) -> bool {
+        !self.cut_links.contains(&(a, b)) && !self.cut_links.contains(&(b, a))
+    }
+
     /// Returns how many of the nodes one of them reaches, including itself.
     fn largest_following(&self, nodes: &BTreeSet<NodeId>) -> usize {
-        let is_linked = |a: NodeId, b: NodeId| {
-            !self.cut_links.contains(&(a, b)) && !self.cut_links.contains(&(b, a))
-        };
         let reached = |leader: &NodeId| {
             nodes
                 .iter()
-                .filter(|node| is_linked(*leader, **node))
+                .filter(|node| self.is_linked(*leader, **node))
                 .count()
         };
         nodes.iter().map(reached).max().unwrap_or(0)

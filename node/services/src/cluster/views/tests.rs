@@ -409,3 +409,12 @@ fn a_drained_node_that_leads_across_a_cut_link_is_not_safe_to_stop() {
         assert!(node.why.concat().contains("cut link"), "{:?}", node.why);
     }
 }
+
+#[test]
+fn the_stop_advice_names_the_cut_link_that_hides_a_node() {
+    let mut observation = Fixture::healthy().without(3, Reachability::Gone).world();
+    observation.cut_links.push((NodeId(3), observation.me));
+
+    let reason = observation.nodes()[0].stop_blocked.clone().unwrap();
+    assert!(reason.contains("node 3 across their cut link"), "{reason}");
+}
