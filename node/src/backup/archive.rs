@@ -165,6 +165,11 @@ impl<R: Read> Archive<R> {
         self.read_files(|_, _| Ok(()), |(), _| Ok(()))
     }
 
+    /// Describes the number of included shards. Valid after the last shard.
+    pub(super) fn describe_shards(&self) -> String {
+        shard_count(usize::from(self.manifest.shards), self.omitted_shards.len())
+    }
+
     /// Describes the files that were read and the data that is missing, as further lines of a summary.
     pub(super) fn describe_contents(&self) -> String {
         let extras = self.manifest.extras;
@@ -194,6 +199,14 @@ impl<R: Read> Archive<R> {
             Omission::Firmware(name) => format!("NOT INCLUDED: the file of the artifact {name}"),
         }));
         lines.join("\n")
+    }
+}
+
+fn shard_count(total: usize, omitted: usize) -> String {
+    if omitted == 0 {
+        format!("{total} shards")
+    } else {
+        format!("{} of {total} shards", total.saturating_sub(omitted))
     }
 }
 
@@ -264,5 +277,16 @@ impl<R: Read> Read for Snapshot<'_, R> {
             }
             self.end = self.advance().transpose();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shard_count;
+
+    #[test]
+    fn a_partial_backup_counts_only_its_included_shards() {
+        assert_eq!(shard_count(8, 0), "8 shards");
+        assert_eq!(shard_count(8, 3), "5 of 8 shards");
     }
 }

@@ -89,7 +89,13 @@ pub(crate) async fn restore(args: &RestoreArgs, config: &Config) -> Result<Strin
         },
     };
     datadir::end_restore(folder).with_context(|| folder.display().to_string())?;
-    Ok(summarize(&restored, &archive.manifest, args, folder))
+    Ok(summarize(
+        &restored,
+        &archive.manifest,
+        &archive.describe_shards(),
+        args,
+        folder,
+    ))
 }
 
 fn check_folder(folder: &Path) -> Result<()> {
@@ -124,6 +130,7 @@ fn check_manifest(manifest: &Manifest, config: &Config) -> Result<()> {
 fn summarize(
     restored: &RestoreSummary,
     manifest: &Manifest,
+    shards: &str,
     args: &RestoreArgs,
     folder: &Path,
 ) -> String {
@@ -153,10 +160,9 @@ fn summarize(
          empty the folder and restore again with --drill.\n\n\
          Start the node, then add other nodes with `umbel ctl token create`"
     };
-    let shards = manifest.shards;
     let created_at = Timestamp::from_millis(manifest.created_at);
     format!(
-        "{} rows of {shards} shards are in {}. {versions}.{keys}{}\n\n{}\n\n{next}",
+        "{} rows of {shards} are in {}. {versions}.{keys}{}\n\n{}\n\n{next}",
         restored.rows,
         folder.display(),
         restored.files,

@@ -126,14 +126,14 @@ impl Download {
         );
         while archive.next_shard(|_, _| Ok(()))?.is_some() {}
         archive.check_files()?;
-        let shards = archive.manifest.shards;
+        let shards = archive.describe_shards();
         let contents = archive.describe_contents();
 
         if let Some(encryptor) = self.encryptor.take() {
             self.write(&encryptor.finish())?;
         }
         self.output.flush().context(self.output_name)?;
-        Ok(format!("{shards} shards, {} bytes{contents}", self.bytes))
+        Ok(format!("{shards}, {} bytes{contents}", self.bytes))
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -52,8 +52,8 @@ fn summarize(file: &Path, passphrase: Option<&PassphraseFile>) -> Result<String>
         ""
     };
     Ok(format!(
-        "valid, {encrypted}{total} rows in {} shards, made by release {} at {}. {key}.{}",
-        manifest.shards,
+        "valid, {encrypted}{total} rows in {}, made by release {} at {}. {key}.{}",
+        archive.describe_shards(),
         manifest.release,
         Timestamp::from_millis(manifest.created_at).rfc3339(),
         archive.describe_contents()
