@@ -55,7 +55,7 @@ pub(crate) async fn init(config: &Config) -> Result<String> {
     withdraw_unused(data, stored)?;
     let identity = ClusterIdentity::init(data, node, config.cluster.shards, now)?;
     Ok(format!(
-        "cluster {} with {} shards; this is node {}. Start it, then add other nodes with `umbel ctl token create`",
+        "cluster {} with {} shards; this is node {}. Start it, then add other nodes with `umbel ctl cluster join-token`",
         identity.cluster, identity.shards, identity.node
     ))
 }

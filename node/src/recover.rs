@@ -80,7 +80,7 @@ pub(crate) async fn recover(config: &Config, are_lost: bool) -> Result<String> {
     }
     let reasons = claimed.damaged.iter();
     told.extend(reasons.map(|(shard, why)| format!("shard {shard}: {why}")));
-    told.push("start it, then add other nodes with `umbel ctl token create`".to_owned());
+    told.push("start it, then add other nodes with `umbel ctl cluster join-token`".to_owned());
     Ok(told.join("\n"))
 }
 

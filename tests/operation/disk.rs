@@ -191,7 +191,11 @@ fn a_restore_succeeds_on_a_new_disk_and_reports_a_full_one() {
     let second = format!("{backup}.second");
     let refused = umbel(&["backup", "--server", &server, "--out", &second]);
     assert_eq!(refused.code, Some(1), "{}", refused.out);
-    for told in ["no backup was made", "the disk is full", "umbel ctl nodes"] {
+    for told in [
+        "no backup was made",
+        "the disk is full",
+        "umbel ctl node list",
+    ] {
         assert!(refused.error.contains(told), "{}", refused.error);
     }
     disk.make_room().unwrap();

@@ -61,12 +61,12 @@ impl Change {
             && let Some(feature) = needs_0_4(self.kind, spec)
         {
             return Err(ChangeError::State(format!(
-                "{feature} needs release 0.4 on every node, without `cluster.hold_release`; `umbel ctl nodes` shows which to upgrade"
+                "{feature} needs release 0.4 on every node, without `cluster.hold_release`; `umbel ctl node list` shows which to upgrade"
             )));
         }
         match self.needs_0_3() {
             Some(feature) if oldest < Release::V0_3 => Err(ChangeError::State(format!(
-                "`{feature}` needs release 0.3 on every node; `umbel ctl nodes` shows which to upgrade"
+                "`{feature}` needs release 0.3 on every node; `umbel ctl node list` shows which to upgrade"
             ))),
             Some(_) | None => Ok(()),
         }

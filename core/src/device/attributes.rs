@@ -108,7 +108,7 @@ pub enum AttributesError {
     },
     /// A node's release does not support the field.
     #[error(
-        "a node of the cluster runs release 0.1, which does not support groups, locations or maintenance of devices: upgrade it first; `umbel ctl nodes` shows which"
+        "a node of the cluster runs release 0.1, which does not support groups, locations or maintenance of devices: upgrade it first; `umbel ctl node list` shows which"
     )]
     GroupsTooEarly,
     /// An edge site cannot move a device to another site.

@@ -39,7 +39,7 @@ pub enum ChangeError {
     },
     /// A node runs a release without catalog support.
     #[error(
-        "a node of the cluster runs release {oldest}, which has no catalog: upgrade it first; `umbel ctl nodes` shows which"
+        "a node of the cluster runs release {oldest}, which has no catalog: upgrade it first; `umbel ctl node list` shows which"
     )]
     TooOld { oldest: String },
     /// The resource's state does not allow the change.

@@ -158,7 +158,7 @@ fn summarize(
     } else {
         "The node will use the sinks, channels and site links of the backup. If the original cluster still runs, \
          empty the folder and restore again with --drill.\n\n\
-         Start the node, then add other nodes with `umbel ctl token create`"
+         Start the node, then add other nodes with `umbel ctl cluster join-token`"
     };
     let created_at = Timestamp::from_millis(manifest.created_at);
     format!(

@@ -144,7 +144,7 @@ impl Health {
         let space = match &admitted {
             Ok(()) if refusing > 0 => format!(
                 "writes are refused for {refusing} of the {owned} shards owned here: most of \
-                 their replicas cannot write; `umbel ctl nodes` shows whose disk is full"
+                 their replicas cannot write; `umbel ctl node list` shows whose disk is full"
             ),
             Ok(()) => "writes are accepted".to_owned(),
             Err(LogError::Full) => {

@@ -44,7 +44,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub enum RevocationError {
     /// Some node does not support revocation.
     #[error(
-        "a node of the cluster runs release {0}, which does not support revocation: upgrade it first; `umbel ctl nodes` shows which"
+        "a node of the cluster runs release {0}, which does not support revocation: upgrade it first; `umbel ctl node list` shows which"
     )]
     TooOld(Release),
     /// The list is full. Nothing was changed.

@@ -73,7 +73,7 @@ pub fn stream(
                     ". To back up only the available data, add --partial"
                 };
                 let told = format!(
-                    "{why}. See `umbel ctl shards --trouble` and `umbel ctl nodes`, and retry when they show no problems{advice}"
+                    "{why}. See `umbel ctl shard list --trouble` and `umbel ctl node list`, and retry when they show no problems{advice}"
                 );
                 drop(writer.write_bytes(encode_abort_frame(&told)).await);
                 // End the stream with an error, so that no client mistakes it for complete.

@@ -128,13 +128,13 @@ impl CommandContext {
             )),
             (Self::Remove(node), MetaError::Rejected(ClusterCommandError::Needed { .. })) => {
                 OperatorError::Conflict(format!(
-                    "{error}. Wait until `umbel ctl shards --trouble` shows none; a node that \
+                    "{error}. Wait until `umbel ctl shard list --trouble` shows none; a node that \
                      runs leaves by `umbel ctl drain {node} --wait` and `umbel ctl remove {node} --wait`"
                 ))
             },
             (Self::Prefer(shard, node), MetaError::Rejected(ClusterCommandError::Invalid { .. })) => {
                 OperatorError::Conflict(format!(
-                    "node {node} has no replica of shard {shard}; `umbel ctl shards` shows which nodes do"
+                    "node {node} has no replica of shard {shard}; `umbel ctl shard list` shows which nodes do"
                 ))
             },
             (Self::RotateGossipKey, MetaError::Rejected(ClusterCommandError::TooMany { .. })) => OperatorError::Conflict(
@@ -162,7 +162,7 @@ fn denied(error: MetaError) -> OperatorError {
         ) => OperatorError::NotFound(why),
         MetaError::Rejected(_) => OperatorError::Conflict(why),
         MetaError::NoQuorum => OperatorError::NoQuorum(
-            "the cluster has no quorum: start the nodes that `umbel ctl nodes` shows as down. If they are lost, restore a backup or run `umbel cluster recover`".to_owned(),
+            "the cluster has no quorum: start the nodes that `umbel ctl node list` shows as down. If they are lost, restore a backup or run `umbel cluster recover`".to_owned(),
         ),
         MetaError::Unknown => OperatorError::NoQuorum(
             "the request timed out and may have been applied; check before you retry".to_owned(),

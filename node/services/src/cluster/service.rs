@@ -186,7 +186,7 @@ impl ClusterService {
             OperatorError::NoQuorum("this node has not heard of the others yet".to_owned())
         } else {
             OperatorError::Conflict(format!(
-                "a node of the cluster runs release {oldest}, and this needs {} on all of them: `umbel ctl nodes` shows which to \
+                "a node of the cluster runs release {oldest}, and this needs {} on all of them: `umbel ctl node list` shows which to \
                  update first",
                 Release::V0_2
             ))

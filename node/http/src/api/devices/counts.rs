@@ -115,7 +115,7 @@ fn reject_unreliable_zero(counted: ClusterTally) -> Result<ClusterTally, Problem
         return Ok(counted);
     }
     Err(Problem::new(Kind::NoQuorum).with_detail(format!(
-        "the number of devices is unknown: {} shards have no leader. Retry, or run `umbel ctl shards`",
+        "the number of devices is unknown: {} shards have no leader. Retry, or run `umbel ctl shard list`",
         counted.missing.len()
     )))
 }
