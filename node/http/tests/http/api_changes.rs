@@ -111,3 +111,21 @@ async fn a_bad_cursor_or_a_missing_log_is_a_clear_error() {
         .await
         .assert_problem(409, "conflict");
 }
+
+#[tokio::test]
+async fn a_named_shadow_is_never_exported_as_the_classic_shadow() {
+    let api = Api::new().await;
+    let report = r#"{"state":{"reported":{"a":2}}}"#;
+    call(
+        &aws_as("lamp", &api.node),
+        "POST",
+        "/things/lamp/shadow?name=$classic",
+        &[],
+        report,
+    )
+    .await;
+
+    let export = api.get("/api/v1/shadows/export").await;
+    let mut lines = serde_json::Deserializer::from_slice(&export.body).into_iter::<Value>();
+    assert_eq!(lines.next().unwrap().unwrap()["shadow"], "name/$classic");
+}

@@ -100,7 +100,11 @@ impl ChangeContent {
         let deleted = stored.document.is_none();
         let document = stored.document.unwrap_or_default();
         Ok(Self::Shadow {
-            shadow: kind.name().unwrap_or(CLASSIC).to_owned(),
+            shadow: match kind.name() {
+                // MQTT accepts this name. No shadow name contains a slash, so the result is unique.
+                Some(CLASSIC) => format!("name/{CLASSIC}"),
+                name => name.unwrap_or(CLASSIC).to_owned(),
+            },
             version: stored.version,
             deleted,
             desired: json(document.desired)?,
