@@ -3,7 +3,7 @@
 use metrics::counter;
 use umbel_core::{
     changes::{
-        Author, ChangeRecord,
+        Author, AuthorKind, ChangeRecord,
         history::{Edit, History, changes_desired, reaches_desired},
     },
     cluster::Release,
@@ -97,7 +97,10 @@ impl CommandContext<'_> {
             let request = shadow_request(&input).cloned();
             let write = ShadowWrite {
                 device: &device,
-                request: request.as_ref(),
+                // After a rejected rollback, the device would still get the aborted change.
+                request: request
+                    .as_ref()
+                    .filter(|_| author.kind != AuthorKind::Rollback),
                 before: &before,
                 is_configuration: rules.configuration.is_config_shadow(kind),
                 is_from_device: request

@@ -341,10 +341,12 @@ impl Executor<'_> {
         {
             let fleet = self.fleet.clone();
             let rollout = key.rollout().and_then(|id| rollouts.get(id));
-            let author = Author::new(
-                AuthorKind::Rollout,
-                rollout.map_or("", |rollout| rollout.name.as_str()),
-            );
+            let kind = if tenure.tracker.is_restoring(&key) {
+                AuthorKind::Rollback
+            } else {
+                AuthorKind::Rollout
+            };
+            let author = Author::new(kind, rollout.map_or("", |rollout| rollout.name.as_str()));
             tenure.applying.spawn(async move {
                 let applied = caller::with_author(author, apply(&fleet, &key, effect)).await;
                 (key, applied)

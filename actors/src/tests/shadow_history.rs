@@ -378,3 +378,16 @@ async fn every_node_can_delete_the_history() {
         assert_eq!(history(&router).await, History::default());
     }
 }
+
+#[tokio::test]
+async fn a_schema_rejects_a_rollout_but_not_its_rollback() {
+    let world = Box::pin(with_contract(
+        json!({"desired": {"properties": {"a": false}}}),
+    ))
+    .await;
+    for (kind, changes) in [(AuthorKind::Rollout, 0), (AuthorKind::Rollback, 1)] {
+        let write = Box::pin(send(&world.router, json!({"desired": {"a": 1}})));
+        caller::with_author(Author::new(kind, "heat"), write).await;
+        assert_eq!(progress(&world.router).await.len(), changes);
+    }
+}

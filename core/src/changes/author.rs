@@ -31,6 +31,8 @@ pub enum AuthorKind {
     System,
     /// An app whose message a profile has accepted as the state of the device.
     Bridge,
+    /// A rollout that withdraws or rolls back its change.
+    Rollback,
 }
 
 impl AuthorKind {
@@ -41,7 +43,7 @@ impl AuthorKind {
             Self::User => "user",
             Self::App | Self::Bridge => "app",
             Self::Rule => "rule",
-            Self::Rollout => "rollout",
+            Self::Rollout | Self::Rollback => "rollout",
             Self::Site => "site",
             Self::System => "system",
         }

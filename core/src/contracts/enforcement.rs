@@ -23,7 +23,7 @@ pub struct Violation {
 
 pub struct ShadowWrite<'a> {
     pub device: &'a DeviceId,
-    /// `None` for a change that the other end of a site link has committed, which is never rejected.
+    /// `None` for a change that is never rejected: a rollback, or a commit from the other end of a site link.
     pub request: Option<&'a Request>,
     pub before: &'a Shadow,
     pub is_from_device: bool,

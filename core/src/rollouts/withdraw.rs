@@ -47,6 +47,13 @@ impl Execution {
     }
 }
 
+impl super::tracker::Tracker {
+    /// Whether the outstanding effect of an execution restores an earlier value.
+    pub fn is_restoring(&self, key: &super::Key) -> bool {
+        self.applying.get(key) == Some(&Status::Reverting)
+    }
+}
+
 impl Batch<'_> {
     /// Ends an execution as `canceled` or `expired`, after withdrawing its change if that may be stored already.
     pub(super) fn withdraw(
