@@ -206,3 +206,13 @@ async fn deleting_the_history_keeps_the_shadow() {
     assert_eq!(history(&api).await, json!([]));
     assert_eq!(api.get(SHADOW).await.json()["desired"], json!({"a": 1}));
 }
+
+#[tokio::test]
+async fn deleting_a_history_fails_if_neither_it_nor_the_shadow_exists() {
+    let api = oven().await;
+    assert_eq!(api.send("DELETE", VERSIONS, &[], "").await.status, 404);
+
+    set(&api, "desired", json!({"a": "secret"})).await;
+    api.send("DELETE", SHADOW, &[], "").await;
+    assert_eq!(api.send("DELETE", VERSIONS, &[], "").await.status, 204);
+}
