@@ -34,7 +34,7 @@ pub struct History {
     pub dropped: u64,
     /// The state before the oldest entry may belong to another device or customer.
     hides_base: bool,
-    /// The history began on an older shadow without a device, which a deleted device may have left.
+    /// The history began without a device, on desired values or a tombstone that a deleted device may have left.
     is_orphaned: bool,
 }
 
@@ -94,11 +94,12 @@ impl History {
         if is_inherited && after.desired().is_none() {
             return None;
         }
+        let is_deleted = before.version() > 0 && !before.exists();
         let hides_base = is_inherited && device.is_some();
         Some(Self {
             dropped: u64::from(hides_base),
             hides_base,
-            is_orphaned: device.is_none() && before.version() > 0,
+            is_orphaned: device.is_none() && (is_inherited || is_deleted),
             ..Self::default()
         })
     }

@@ -216,3 +216,12 @@ async fn deleting_a_history_fails_if_neither_it_nor_the_shadow_exists() {
     api.send("DELETE", SHADOW, &[], "").await;
     assert_eq!(api.send("DELETE", VERSIONS, &[], "").await.status, 204);
 }
+
+#[tokio::test]
+async fn registration_keeps_a_history_that_began_after_a_report() {
+    let api = Api::new().await;
+    set(&api, "reported", json!({"a": 1})).await;
+    set(&api, "desired", json!({"a": 2})).await;
+    api.node.add_device("oven", "{}").await;
+    assert_eq!(history(&api).await[0]["version"], 2);
+}
