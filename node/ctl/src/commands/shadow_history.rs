@@ -252,6 +252,9 @@ fn describe(version: &Json) -> Vec<String> {
             string(warning, "detail")
         ));
     }
+    if lines.is_empty() {
+        lines.push("no visible difference".to_owned());
+    }
     lines
 }
 
@@ -283,6 +286,12 @@ mod tests {
     use umbel_core::json::members;
 
     use super::*;
+
+    #[test]
+    fn a_removal_of_hidden_values_has_a_row() {
+        let version = members(r#"{"author":{},"changes":[]}"#).unwrap();
+        assert_eq!(rows(&Json::Object(version)).len(), 1);
+    }
 
     #[test]
     fn an_undo_neither_resends_cleared_values_nor_guesses_a_dropped_state() {
