@@ -78,6 +78,7 @@ impl Artifact {
         name: &Name,
         url: Option<&str>,
         certificate_file: &str,
+        is_forced: bool,
     ) -> JsonObject {
         let document = json!({
             "operation": "install-firmware",
@@ -87,6 +88,7 @@ impl Artifact {
             "sha256": hex::encode(self.sha256),
             "signature": self.signature,
             "url": url,
+            "force": is_forced.then_some(true),
             "afr_ota": {
                 "protocols": ["MQTT"],
                 "streamname": name,

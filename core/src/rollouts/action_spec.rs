@@ -139,10 +139,11 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
     });
     let artifact = catalog.artifact(&name);
     let certificate_file = spec.text("certificate_file")?.unwrap_or_default();
+    let is_forced = spec.flag("force")?;
     let render = |url: Option<&str>| {
         let document = artifact
             .as_ref()
-            .map(|artifact| artifact.job_document(&name, url, certificate_file));
+            .map(|artifact| artifact.job_document(&name, url, certificate_file, is_forced));
         Json::Object(apply_merge_patch(
             &JsonObject::default(),
             &document.unwrap_or_default(),
@@ -160,7 +161,7 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
                 .duration("confirm_within")?
                 .unwrap_or(DEFAULT_CONFIRM_WITHIN),
             trusts_status: spec.flag("trust_status")?,
-            is_forced: spec.flag("force")?,
+            is_forced,
             supersedes: spec.flag("supersede")?,
             document_without_url,
         }),

@@ -119,7 +119,11 @@ fn update(
         .as_ref()
         == Some(&attempt);
     let running = || call(&handlers.version).flatten();
-    if !was_started && !is_same_version(&running()?, &firmware.version) {
+    let is_forced = job.document.get("force") == Some(&Value::Bool(true));
+    if !was_started
+        && let before = running()?
+        && (is_forced || !is_same_version(&before, &firmware.version))
+    {
         download(shared, &firmware).map_err(|error| format!("the download failed: {error}"))?;
         // The server rejects this update if the job was canceled during the download.
         let status = shadow::with_token(

@@ -424,3 +424,16 @@ fn a_job_with_a_placeholder_that_cannot_be_filled_is_rejected() {
         .put("r", &plain_job("${HOME} ${umbel:file:2} ${aws:iot:thing}"))
         .unwrap();
 }
+
+#[test]
+fn only_a_forced_job_has_force_in_its_document() {
+    for (spec, expected) in [
+        (with_option("force"), Some(&Value::Bool(true))),
+        (firmware("2"), None),
+    ] {
+        let mut world = Fixture::running("1");
+        world.start("r", &spec);
+        let job = world.job("start-next", "");
+        assert_eq!(job["execution"]["jobDocument"].get("force"), expected);
+    }
+}
