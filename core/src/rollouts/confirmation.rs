@@ -82,9 +82,11 @@ impl Batch<'_> {
             return Ok(());
         }
 
+        // New details replace those of a progress report, which may name only the target version.
+        let details = update.details.as_ref().unwrap_or(&execution.details);
         let is_confirmed = firmware.trusts_status
             || execution.job_wait() == Some(JobWait::Registry)
-            || firmware.has_version(reported.or_else(|| reported_version(&execution.details)));
+            || firmware.has_version(reported_version(details));
         // An owner on release 0.3 would offer a job that is still open to the device again.
         let can_wait = self.context.store.oldest_release() >= Release::V0_4;
         if self.is_installed(execution)? || (is_confirmed && !can_wait) {

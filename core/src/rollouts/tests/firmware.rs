@@ -437,3 +437,18 @@ fn only_a_forced_job_has_force_in_its_document() {
         assert_eq!(job["execution"]["jobDocument"].get("force"), expected);
     }
 }
+
+#[test]
+fn a_version_in_replaced_details_confirms_nothing() {
+    let mut world = Fixture::running("1");
+    world.start("r", &firmware("2"));
+    world.job(
+        "r/update",
+        r#"{"status":"IN_PROGRESS","statusDetails":{"version":"2"}}"#,
+    );
+    world.job(
+        "r/update",
+        r#"{"status":"SUCCEEDED","statusDetails":{"step":"done"}}"#,
+    );
+    assert_eq!(world.shown("r"), "in progress AWAITING_VERSION");
+}
