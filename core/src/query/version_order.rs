@@ -16,6 +16,40 @@ pub(crate) fn compare(one: &str, other: &str) -> Ordering {
     }
 }
 
+/// Whether installing `target` is a downgrade. Unlike [`compare`], this counts build numbers and suffixes such as `-hotfix1`.
+pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
+    let padded = |version| parts(version).chain(std::iter::repeat(b"0".as_slice()));
+    let length = parts(target).count().max(parts(running).count());
+    let difference = padded(target)
+        .zip(padded(running))
+        .take(length)
+        .enumerate()
+        .find(|(_, (one, other))| compare_parts(one, other).is_ne());
+    let Some((index, (one, other))) = difference else {
+        let number = |version: &str| build(version).parse::<u64>().ok();
+        return number(target).is_some() && number(target) < number(running);
+    };
+
+    let is_patch = |suffix: &[u8], base: &[u8]| {
+        index > 0 && is_patch_suffix(suffix) && compare_parts(base, b"0").is_eq()
+    };
+    is_patch(other, one) || (!is_patch(one, other) && compare_parts(one, other).is_lt())
+}
+
+fn is_patch_suffix(part: &[u8]) -> bool {
+    part.iter().all(u8::is_ascii_alphabetic)
+        && !["alpha", "beta", "rc", "pre", "preview", "dev", "snapshot"]
+            .iter()
+            .any(|word| part.eq_ignore_ascii_case(word.as_bytes()))
+}
+
+/// Returns the build metadata. Default: `0`.
+fn build(version: &str) -> &str {
+    version
+        .split_once('+')
+        .map_or("0", |(_, metadata)| metadata)
+}
+
 /// Whether two spellings name one build: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
 pub(crate) fn is_same(one: &str, other: &str) -> bool {
     compare(one, other).is_eq() && one.split('+').skip(1).eq(other.split('+').skip(1))
@@ -64,5 +98,20 @@ mod tests {
         assert!(rising.is_sorted_by(|one, other| compare(one, other).is_lt()));
         assert!(compare("V2.1", "2.01.0+build7").is_eq());
         assert!(compare("retinaface_v1.2", "retinaface_v1.10").is_lt());
+    }
+
+    #[test]
+    fn build_numbers_and_patch_suffixes_are_newer() {
+        for (older, newer) in [
+            ("2.1+7", "2.1+10"),
+            ("2.1.0", "2.1-hotfix1"),
+            ("2.1", "2.1a"),
+            ("2.1a", "2.1.1"),
+            ("2.1-rc1", "2.1"),
+            ("unknown", "0.1"),
+        ] {
+            assert!(is_downgrade(older, newer), "{older} {newer}");
+            assert!(!is_downgrade(newer, older), "{older} {newer}");
+        }
     }
 }

@@ -101,7 +101,7 @@ pub struct Firmware {
 impl Firmware {
     pub(super) fn is_below(&self, version: Option<&str>) -> bool {
         let both = self.version.as_deref().zip(version);
-        both.is_some_and(|(own, other)| version_order::compare(own, other).is_lt())
+        both.is_some_and(|(own, other)| version_order::is_downgrade(own, other))
     }
 
     /// Whether a device that already runs this version must not install the older rollout's.
