@@ -125,6 +125,9 @@ fn update(
         && (is_forced || !is_same_version(&before, &firmware.version))
     {
         download(shared, &firmware).map_err(|error| format!("the download failed: {error}"))?;
+        if !is_forced {
+            check_unchanged(&before, &running()?, &firmware.version)?;
+        }
         // The server rejects this update if the job was canceled during the download.
         let status = shadow::with_token(
             json!({"status": "IN_PROGRESS", "statusDetails": {"step": "installing"}, "executionNumber": number}),
@@ -158,6 +161,16 @@ fn update(
             _ => polls -= 1,
         }
     }
+}
+
+/// Protects another version that was installed during the download, which can take hours.
+fn check_unchanged(before: &str, running: &str, target: &str) -> Result<(), String> {
+    if is_same_version(running, before) || is_same_version(running, target) {
+        return Ok(());
+    }
+    Err(format!(
+        "the device changed from version {before} to {running} during the download"
+    ))
 }
 
 /// Applies the server's rule: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
@@ -353,5 +366,15 @@ mod tests {
             }
             assert_eq!(block.length, expected);
         }
+    }
+
+    #[test]
+    fn a_version_change_during_the_download_stops_the_installation() {
+        assert_eq!(check_unchanged("1", "1.0", "2"), Ok(()));
+        assert!(
+            check_unchanged("1", "3", "2")
+                .unwrap_err()
+                .contains("1 to 3")
+        );
     }
 }
