@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     json,
+    query::version_order,
     shadow::{Node, Object, Scalar, Section, Shadow},
     topic::ShadowKind,
 };
@@ -170,6 +171,9 @@ impl ValueCollector {
                 }
             },
             Node::Leaf(..) if !path.is_empty() => {},
+            Node::Leaf(Scalar::Text(text), _) if field == "firmware" => {
+                self.add_text(field, version_order::trim(text.as_ref()).to_owned());
+            },
             Node::Leaf(Scalar::Text(text), _) => self.add_text(field, text.as_ref().to_owned()),
             Node::Leaf(Scalar::Bool(flag), _) => self.add_text(field, flag.to_string()),
             Node::Leaf(Scalar::Number(number), _) => {

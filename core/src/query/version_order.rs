@@ -45,19 +45,24 @@ fn is_patch_suffix(part: &[u8]) -> bool {
 
 /// Returns the build metadata. Default: `0`.
 fn build(version: &str) -> &str {
-    version
+    trim(version)
         .split_once('+')
         .map_or("0", |(_, metadata)| metadata)
 }
 
 /// Whether two spellings name one build: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
 pub(crate) fn is_same(one: &str, other: &str) -> bool {
-    compare(one, other).is_eq() && one.split('+').skip(1).eq(other.split('+').skip(1))
+    compare(one, other).is_eq() && build(one) == build(other)
+}
+
+/// Removes the line ending or padding of a version that was read from a file or a C buffer.
+pub(crate) fn trim(version: &str) -> &str {
+    version.trim_matches([' ', '\t', '\r', '\n', '\0'])
 }
 
 /// Runs of digits and of letters, without a leading `v` and without what semantic versioning calls build metadata.
 fn parts(version: &str) -> impl Iterator<Item = &[u8]> {
-    let version = version.split('+').next().unwrap_or_default();
+    let version = trim(version).split('+').next().unwrap_or_default();
     let words = version
         .trim_start_matches(['v', 'V'])
         .split(['.', '-', '_', ' ']);
@@ -112,6 +117,13 @@ mod tests {
         ] {
             assert!(is_downgrade(older, newer), "{older} {newer}");
             assert!(!is_downgrade(newer, older), "{older} {newer}");
+        }
+    }
+
+    #[test]
+    fn padding_and_build_zero_do_not_change_a_version() {
+        for same in ["2.1\r\n", "2.1\0", " v2.1.0", "2.1.0+0\n"] {
+            assert!(is_same("2.1", same), "{same:?}");
         }
     }
 }

@@ -175,6 +175,11 @@ fn check_unchanged(before: &str, running: &str, target: &str) -> Result<(), Stri
 
 /// Applies the server's rule: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
 fn is_same_version(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other].map(|version| {
+        version
+            .trim_matches([' ', '\t', '\r', '\n', '\0'])
+            .trim_end_matches("+0")
+    });
     version_parts(one) == version_parts(other)
         && one.split('+').skip(1).eq(other.split('+').skip(1))
 }
@@ -344,7 +349,7 @@ mod tests {
 
     #[test]
     fn spellings_of_one_version_are_equal() {
-        for same in ["2.1", "2.1.0", "V2.01"] {
+        for same in ["2.1", "2.1.0", "V2.01", " v2.1\r", "2.1.0+0"] {
             assert!(is_same_version("2.1", same), "{same}");
         }
         for other in ["2.10", "2.0.1", "2.1-rc1", "2.1+7", ""] {
