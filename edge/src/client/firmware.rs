@@ -26,6 +26,7 @@ const BLOCK_BYTES_MAX: u64 = 64 << 10;
 /// Holds the download, and the marker of a started installation.
 const DIRECTORY: &str = "firmware";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A downloaded file whose SHA-256 is verified.
 #[derive(Clone, Debug, Deserialize)]
@@ -51,6 +52,25 @@ type Install = dyn Fn(&Firmware) -> Result<(), String> + Send + Sync;
 pub(super) struct FirmwareHandlers {
     pub(super) version: Box<dyn Fn() -> Result<String, String> + Send + Sync>,
     pub(super) install: Arc<Install>,
+}
+
+/// Progress reports of a job. The server rejects them once the job is canceled or has timed out.
+struct Progress<'a> {
+    job: &'a Execution,
+    number: Option<u64>,
+    reported_at: Instant,
+}
+
+impl Progress<'_> {
+    fn report(&mut self, shared: &Shared, link: &MqttConnection, step: &str) -> Result<()> {
+        let topic = super::jobs::topic(shared, &format!("{}/update", self.job.id));
+        let status = shadow::with_token(
+            json!({"status": "IN_PROGRESS", "statusDetails": {"step": step}, "executionNumber": self.number}),
+        );
+        let response = link.request(&topic, &status);
+        self.reported_at = Instant::now();
+        response.map(drop)
+    }
 }
 
 pub(super) fn is_firmware_job(shared: &Shared, job: &Execution) -> bool {
@@ -84,7 +104,12 @@ pub(super) fn execute(shared: &Shared, job: &Execution, number: Option<u64>) -> 
         shared.handlers.firmware.as_ref()?,
         shared.folder.file(DIRECTORY),
     );
-    let outcome = match update(shared, handlers, (job, number), &directory) {
+    let mut progress = Progress {
+        job,
+        number,
+        reported_at: Instant::now(),
+    };
+    let outcome = match update(shared, handlers, &mut progress, &directory) {
         Ok(version) => Outcome::succeeded().with("version", version),
         // A reboot stops this client, and may kill the install handler. The next start decides.
         Err(_) if shared.state.with(|state| state.is_stopping) => return None,
@@ -99,9 +124,10 @@ pub(super) fn execute(shared: &Shared, job: &Execution, number: Option<u64>) -> 
 fn update(
     shared: &Shared,
     handlers: &FirmwareHandlers,
-    (job, number): (&Execution, Option<u64>),
+    progress: &mut Progress<'_>,
     directory: &Path,
 ) -> Result<String, String> {
+    let Progress { job, number, .. } = *progress;
     let mut firmware = Firmware::deserialize(&job.document)
         .map_err(|error| format!("invalid firmware job: {error}"))?;
     if firmware.sha256.len() != 64
@@ -124,23 +150,15 @@ fn update(
         && let before = running()?
         && (is_forced || !is_same_version(&before, &firmware.version))
     {
-        download(shared, &firmware).map_err(|error| format!("the download failed: {error}"))?;
+        download(shared, &firmware, progress)
+            .map_err(|error| format!("the download failed: {error}"))?;
         if !is_forced {
             check_unchanged(&before, &running()?, &firmware.version)?;
         }
-        // The server rejects this update if the job was canceled during the download.
-        let status = shadow::with_token(
-            json!({"status": "IN_PROGRESS", "statusDetails": {"step": "installing"}, "executionNumber": number}),
-        );
-        let confirmed = shared.with_retry(|link| {
-            link.request(
-                &super::jobs::topic(shared, &format!("{}/update", job.id)),
-                &status,
-            )
-        });
+        let confirmed = shared.with_retry(|link| progress.report(shared, link, "installing"));
         confirmed
             .ok_or("stopped")?
-            .and_then(|_| files::write_json(&marker, &attempt))
+            .and_then(|()| files::write_json(&marker, &attempt))
             .map_err(|error| error.to_string())?;
         if let Err(reason) = call(|| (handlers.install)(&firmware)).flatten() {
             // A shutdown can end the handler just before it stops this client.
@@ -211,7 +229,7 @@ fn version_parts(version: &str) -> Vec<Vec<u8>> {
     parts
 }
 
-fn download(shared: &Shared, firmware: &Firmware) -> io::Result<()> {
+fn download(shared: &Shared, firmware: &Firmware, progress: &mut Progress<'_>) -> io::Result<()> {
     let directory = files::parent(&firmware.path);
     if !firmware.path.exists() {
         // This is the rest of another job.
@@ -235,6 +253,9 @@ fn download(shared: &Shared, firmware: &Firmware) -> io::Result<()> {
         let mut block = Block::at(first);
         while block.offset < firmware.size {
             let fetched = shared.with_retry(|link| {
+                if progress.reported_at.elapsed() >= REPORT_INTERVAL {
+                    progress.report(shared, link, "downloading")?;
+                }
                 let started = Instant::now();
                 match fetch_block(shared, link, &firmware.artifact, block) {
                     Err(error) if error.is_transient() => {
