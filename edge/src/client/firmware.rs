@@ -59,6 +59,7 @@ struct Progress<'a> {
     job: &'a Execution,
     number: Option<u64>,
     reported_at: Instant,
+    is_rejected: bool,
 }
 
 impl Progress<'_> {
@@ -69,6 +70,8 @@ impl Progress<'_> {
         );
         let response = link.request(&topic, &status);
         self.reported_at = Instant::now();
+        self.is_rejected =
+            matches!(&response, Err(error @ Error::Refused { .. }) if !error.is_transient());
         response.map(drop)
     }
 }
@@ -108,6 +111,7 @@ pub(super) fn execute(shared: &Shared, job: &Execution, number: Option<u64>) -> 
         job,
         number,
         reported_at: Instant::now(),
+        is_rejected: false,
     };
     let outcome = match update(shared, handlers, &mut progress, &directory) {
         Ok(version) => Outcome::succeeded().with("version", version),
@@ -116,7 +120,10 @@ pub(super) fn execute(shared: &Shared, job: &Execution, number: Option<u64>) -> 
         Err(reason) => Outcome::failed(reason),
     };
     report_version(shared);
-    drop(std::fs::remove_dir_all(directory));
+    // The retry of a job that timed out resumes the download. A job with another file deletes it.
+    if !progress.is_rejected {
+        drop(std::fs::remove_dir_all(directory));
+    }
     Some(outcome)
 }
 
