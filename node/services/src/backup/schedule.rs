@@ -9,13 +9,16 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::{Context as _, Result};
 use futures_util::{TryStreamExt as _, stream};
 use tokio::{task::spawn_blocking, time::Instant};
-use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
+use umbel_actors::{
+    ports::BoxFuture,
+    tasks::{Next, Task, TaskError, TaskHandle, TaskResult, Trigger},
+};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     ids::ShardId,
     time::Timestamp,
 };
-use umbel_storage::Ledger as _;
+use umbel_storage::{Ledger as _, polling};
 
 use super::{
     destination::{self, DRAFT_SUFFIX, Destination},
@@ -131,6 +134,32 @@ fn file_name(prefix: &str, at: Timestamp, suffix: &str) -> String {
     format!("{prefix}{time:.19}Z{suffix}")
 }
 
+/// Ends the backoff after a repair, which leaves the cluster without a current backup.
+struct RepairTrigger {
+    /// Returns the number of repairs, or `None` during a repair.
+    completed: Box<dyn Fn() -> Option<u32> + Send>,
+    seen: u32,
+    period: Duration,
+}
+
+impl Trigger for RepairTrigger {
+    fn fired(&mut self) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            loop {
+                let completed = (self.completed)();
+                // The pause also lets the repaired shards elect their owners.
+                polling::sleep(self.period).await;
+                if let Some(count) = completed
+                    && count != self.seen
+                {
+                    self.seen = count;
+                    return true;
+                }
+            }
+        })
+    }
+}
+
 struct Scheduler {
     cluster: ClusterService,
     settings: BackupSettings,
@@ -146,7 +175,15 @@ impl ClusterService {
         let settings = settings?.clone();
         self.0.backups.enable(&settings);
         let period = POLL_INTERVAL.min(settings.every / 2);
+        let cluster = self.clone();
+        let repaired = RepairTrigger {
+            completed: Box::new(move || cluster.completed_repairs()),
+            seen: self.repair_count(),
+            period,
+        };
+
         let task = Task::new("scheduled_backup")
+            .on(repaired)
             .every(period)
             .delayed()
             .backoff(Backoff {
@@ -339,6 +376,21 @@ mod tests {
         let listing = Listing::new("umbel-a-", names, hour(9));
         assert_eq!(listing.expired(2), [name(1, COMPLETE), name(2, PARTIAL)]);
         assert!(listing.expired(3).is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_completed_repair_ends_the_backoff_once() {
+        let done_at = Instant::now() + Duration::from_mins(1);
+        let mut trigger = RepairTrigger {
+            completed: Box::new(move || (Instant::now() >= done_at).then_some(1)),
+            seen: 0,
+            period: POLL_INTERVAL,
+        };
+        assert!(trigger.fired().await);
+        assert!(Instant::now() > done_at);
+
+        let again = tokio::time::timeout(LIST_INTERVAL, trigger.fired()).await;
+        assert_eq!(again.ok(), None);
     }
 
     #[test]

@@ -123,6 +123,13 @@ impl ClusterService {
         self.0.control_plane.map().repairs.count
     }
 
+    /// Returns the number of repairs, or `None` during a repair.
+    pub(crate) fn completed_repairs(&self) -> Option<u32> {
+        let map = self.0.control_plane.map();
+        let is_done = map.repairs.shards.values().all(|rebuild| rebuild.is_done);
+        is_done.then_some(map.repairs.count)
+    }
+
     /// Sets the number of replicas per shard. The replicas are added or removed in the background.
     pub async fn set_replicas(&self, count: u8) -> Result<(), OperatorError> {
         let oldest = self.0.control_plane.map().oldest_release();
