@@ -10,7 +10,6 @@ use super::{
 };
 use crate::{
     json,
-    query::version_order,
     shadow::{Node, Object, Scalar, Section, Shadow},
     topic::ShadowKind,
 };
@@ -171,9 +170,6 @@ impl ValueCollector {
                 }
             },
             Node::Leaf(..) if !path.is_empty() => {},
-            Node::Leaf(Scalar::Text(text), _) if field == "firmware" => {
-                self.add_text(field, version_order::trim(text.as_ref()).to_owned());
-            },
             Node::Leaf(Scalar::Text(text), _) => self.add_text(field, text.as_ref().to_owned()),
             Node::Leaf(Scalar::Bool(flag), _) => self.add_text(field, flag.to_string()),
             Node::Leaf(Scalar::Number(number), _) => {
@@ -186,6 +182,12 @@ impl ValueCollector {
     }
 
     fn add_text(&mut self, field: &str, text: String) {
+        // Devices read their version from a file or a C buffer.
+        let text = if field == "firmware" {
+            text.trim_matches([' ', '\t', '\r', '\n', '\0']).to_owned()
+        } else {
+            text
+        };
         let fits = |text: &str| text.len() <= BYTES_MAX && !text.contains(char::is_control);
         if self.count < VALUES_MAX && fits(field) && fits(&text) {
             let values = self.values.entry(field.to_owned()).or_default();
@@ -241,5 +243,17 @@ impl DeviceRecord {
             fields.extend(values);
         }
         next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_firmware_version_is_indexed_without_padding() {
+        let mut found = ValueCollector::default();
+        found.add_text("firmware", "2.1\r\n\0".to_owned());
+        assert_eq!(found.values["firmware"], ["2.1"]);
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn is_same(one: &str, other: &str) -> bool {
 }
 
 /// Removes the line ending or padding of a version that was read from a file or a C buffer.
-pub(crate) fn trim(version: &str) -> &str {
+fn trim(version: &str) -> &str {
     version.trim_matches([' ', '\t', '\r', '\n', '\0'])
 }
 
