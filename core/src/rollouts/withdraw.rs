@@ -9,10 +9,11 @@ use std::time::Duration;
 use super::{
     batch::{Batch, ReadResult},
     definition::Action,
-    execution_record::{Execution, Task},
+    execution_record::{Execution, Key, Task},
     execution_status::Status,
     goal::Effect,
     patch::is_patch_applied,
+    tracker::Tracker,
 };
 use crate::{
     device::{ConfigShadow, DeviceRecord},
@@ -47,9 +48,9 @@ impl Execution {
     }
 }
 
-impl super::tracker::Tracker {
+impl Tracker {
     /// Whether the outstanding effect of an execution restores an earlier value.
-    pub fn is_restoring(&self, key: &super::Key) -> bool {
+    pub fn is_restoring(&self, key: &Key) -> bool {
         self.applying.get(key) == Some(&Status::Reverting)
     }
 }
