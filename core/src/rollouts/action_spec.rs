@@ -187,9 +187,7 @@ fn shadow(spec: &Spec<'_>) -> Result<Action, InvalidField> {
         return Err(spec.error("desired", "changes nothing"));
     }
     Patch::check(desired, DEPTH_MAX).map_err(|error| spec.error("desired", error.message))?;
-    let shadow = name
-        .filter(|name| name.as_str() != "$classic")
-        .map_or(ShadowKind::Classic, ShadowKind::Named);
+    let shadow = name.map_or(ShadowKind::Classic, ShadowKind::Named);
     Ok(Action::Shadow(shadow, desired.clone()))
 }
 
@@ -204,18 +202,4 @@ pub(crate) fn check_record_patch(catalog: &Catalog, patch: &JsonObject) -> Resul
     catalog
         .check_attribute_change(&blank, &next)
         .map_err(|fault| fault.detail)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_rollout_can_select_the_classic_shadow_by_name() {
-        let fields = members(r#"{"name":"$classic","desired":{"a":1}}"#).unwrap();
-        assert!(matches!(
-            shadow(&Spec::new(&fields)),
-            Ok(Action::Shadow(ShadowKind::Classic, _))
-        ));
-    }
 }
