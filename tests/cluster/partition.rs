@@ -158,6 +158,13 @@ fn f9_a_cut_link_is_shown_and_moves_shards_and_clients() {
             .contains(&format!("its link to node {} is cut", cluster.id(1)))
             .then_some(())
     });
+    for n in 0..3 {
+        eventually("each node calls both ends safe to stop", || {
+            let summary = cluster.node(n).get("/api/v1/cluster")?;
+            let safe = summary["safe_to_stop"].as_array()?;
+            (safe.len() == 2 && !safe.contains(&json!(cluster.id(2)))).then_some(())
+        });
+    }
 
     let ready = || {
         [0, 1, 2].map(|n| {

@@ -5,6 +5,7 @@ pub(crate) mod handover;
 mod model;
 mod overload;
 mod rebalance;
+mod relay;
 pub(crate) mod removal;
 mod repair;
 mod report;

@@ -45,7 +45,7 @@ use crate::{
 };
 
 /// Timeout for a node's status report. The operator waits for the slowest node.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a shard ownership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -213,12 +213,12 @@ impl ClusterService {
 
     /// Returns a summary of the cluster.
     pub fn cluster(&self) -> BoxFuture<'_, Cluster> {
-        Box::pin(async { self.observe_cluster().await.cluster() })
+        Box::pin(async { self.observe_across_cuts().await.cluster() })
     }
 
     pub fn nodes(&self) -> BoxFuture<'_, Vec<Node>> {
         Box::pin(async {
-            let mut nodes = self.observe_cluster().await.nodes();
+            let mut nodes = self.observe_across_cuts().await.nodes();
             self.add_handover_status(&mut nodes).await;
             nodes
         })

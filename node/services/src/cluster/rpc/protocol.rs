@@ -26,6 +26,7 @@ use crate::{
         handover::{GetHandover, HandoverStatus},
         overload::{GetOverload, NodeOverload},
         rebalance::ShedConnections,
+        relay::RelayReport,
         report::NodeReport,
         service::{FindCertificateClients, GetReport},
         snapshot_readers::{
@@ -74,6 +75,7 @@ requests! {
         Overload(GetOverload) since V0_4,
         Recheck(Recheck) since V0_4,
         ArtifactFiles(ListArtifactFiles) since V0_4,
+        RelayReport(RelayReport) since V0_4,
     }
 }
 

@@ -632,3 +632,9 @@ fn the_request_for_artifact_files_keeps_its_encoding() {
         "1b",
     );
 }
+
+#[test]
+fn the_request_for_a_relayed_report_keeps_its_encoding() {
+    let request = crate::cluster::relay::RelayReport(NodeId(2));
+    assert_encoding(&NodeRequest::RelayReport(request), "1c02");
+}

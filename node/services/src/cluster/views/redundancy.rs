@@ -158,7 +158,7 @@ impl ClusterObservation {
         })
     }
 
-    fn is_linked(&self, a: NodeId, b: NodeId) -> bool {
+    pub(crate) fn is_linked(&self, a: NodeId, b: NodeId) -> bool {
         !self.cut_links.contains(&(a, b)) && !self.cut_links.contains(&(b, a))
     }
 
