@@ -44,7 +44,7 @@
             {:else}
               <input
                 class={{ mono: field.input === 'json' }}
-                placeholder="Not set"
+                placeholder="Default: not set"
                 autocomplete="off"
                 autocapitalize="off"
                 spellcheck="false"
