@@ -45,6 +45,8 @@ pub(super) struct Clients {
     pub(super) backlog: VecDeque<u32>,
     /// Indexed by server. Empty unless the devices use in-memory streams.
     pub(super) tunnels: Vec<Option<Rc<Tunnel>>>,
+    /// The earliest time of the next attempt to open each tunnel.
+    pub(super) tunnel_retries: Vec<Micros>,
     pub(super) streams: Streams,
     pub(super) pending: Pending,
     pub(super) stats: Stats,
@@ -159,6 +161,7 @@ impl Clients {
             wheel,
             backlog: VecDeque::new(),
             tunnels: vec![None; assignment.server.in_memory.len()],
+            tunnel_retries: vec![0; assignment.server.in_memory.len()],
             streams: Streams::new(count, secure, delayed),
             pending: Pending::new(count),
             stats: Stats::new(),

@@ -48,7 +48,7 @@ impl Clients {
         let mut timeout = self.assignment.shape.connection.timeout.micros();
         let socket = if self.is_in_memory(client) {
             timeout = timeout.min(SYN_TIMEOUT);
-            self.dial_in_memory(client)?
+            self.dial_in_memory(client, now)?
         } else {
             let socket = socket::dial(address, source, is_slow)?;
             let data = epoll::EventData::new_u64(client.into());

@@ -4,17 +4,20 @@ use std::{
     cell::RefCell, collections::VecDeque, io::Write as _, os::unix::net::UnixStream, rc::Rc,
 };
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use rustix::event::epoll::{self, EventFlags};
 use umbel_testbed::tunnel::{self, Frame, FrameReader, StreamId};
 
 use super::{
     clients::{Clients, Phase},
+    clock::{Micros, SECOND},
     socket::Socket,
 };
 
 /// The epoll token of the first server's tunnel. Clients have lower tokens.
 pub(super) const FIRST_TUNNEL: u64 = 1 << 32;
+/// While a node is down, a socket for each of a million retrying devices would overload the worker.
+const RETRY_INTERVAL: Micros = SECOND / 100;
 
 pub(super) struct Tunnel {
     socket: UnixStream,
@@ -52,12 +55,14 @@ impl Clients {
     }
 
     /// Asks the client's server for a stream. The first stream also connects the tunnel.
-    pub(super) fn dial_in_memory(&mut self, client: u32) -> Result<Socket> {
+    pub(super) fn dial_in_memory(&mut self, client: u32, now: Micros) -> Result<Socket> {
         let this = &self.table[client as usize];
         let server = usize::from(this.server);
         let tunnel = match &mut self.tunnels[server] {
             Some(tunnel) => tunnel,
+            None if now < self.tunnel_retries[server] => bail!("the node is not listening"),
             vacant => {
+                self.tunnel_retries[server] = now + RETRY_INTERVAL;
                 let address = tunnel::address(self.assignment.server.in_memory[server])?;
                 let socket = UnixStream::connect_addr(&address)?;
                 socket.set_nonblocking(true)?;
