@@ -10,7 +10,7 @@ use super::{
 use crate::{
     artifacts::urls::{self, URL_LIFETIME_MAX},
     device::{Attributes, Version},
-    ids::ShadowName,
+    ids::{Name, ShadowName},
     json::{DEPTH_MAX, Json, JsonObject, apply_merge_patch, members},
     message::Command,
     resource::{Catalog, InvalidField, Spec},
@@ -30,7 +30,8 @@ const ACTIONS: [&str; 7] = [
 /// Maximum size of a job document, as in AWS.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 const FIRMWARE_FIELDS: [&str; 3] = ["artifact", "download_origin", "certificate_file"];
-const FIRMWARE_FIELDS_SINCE_0_4: [&str; 5] = [
+const FIRMWARE_FIELDS_SINCE_0_4: [&str; 6] = [
+    "component",
     "url_lifetime",
     "confirm_within",
     "trust_status",
@@ -116,9 +117,7 @@ fn job(spec: &Spec<'_>) -> Result<Action, InvalidField> {
     })
 }
 
-fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
-    spec.deny_unknown_fields(&[&FIRMWARE_FIELDS[..], &FIRMWARE_FIELDS_SINCE_0_4[..]].concat())?;
-    let name = spec.required("artifact", Spec::name)?;
+fn download_url(spec: &Spec<'_>, artifact: &Name) -> Result<Option<String>, InvalidField> {
     let origin = spec.text("download_origin")?;
     if origin.is_some_and(|origin| !origin.starts_with("https://")) {
         return Err(spec.error(
@@ -134,9 +133,20 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
         return Err(spec.error("url_lifetime", "must be from `1s` to `7d`"));
     }
 
-    let url = origin.map(|origin| {
-        origin.trim_end_matches('/').to_owned() + &urls::placeholder(&name, lifetime)
-    });
+    Ok(origin.map(|origin| {
+        origin.trim_end_matches('/').to_owned() + &urls::placeholder(artifact, lifetime)
+    }))
+}
+
+fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
+    spec.deny_unknown_fields(&[&FIRMWARE_FIELDS[..], &FIRMWARE_FIELDS_SINCE_0_4[..]].concat())?;
+    let name = spec.required("artifact", Spec::name)?;
+    let url = download_url(spec, &name)?;
+    let component = spec.name("component")?;
+    if component.is_some() && spec.flag("supersede")? {
+        return Err(spec.error("supersede", "cannot be combined with `component`"));
+    }
+
     let artifact = catalog.artifact(&name);
     let certificate_file = spec.text("certificate_file")?.unwrap_or_default();
     let is_forced = spec.flag("force")?;
@@ -162,6 +172,7 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
                 .unwrap_or(DEFAULT_CONFIRM_WITHIN),
             trusts_status: spec.flag("trust_status")?,
             is_forced,
+            component,
             supersedes: spec.flag("supersede")?,
             document_without_url,
         }),

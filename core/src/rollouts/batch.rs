@@ -134,7 +134,7 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn firmware(&self, key: &Key) -> Option<&'a Firmware> {
-        self.rollout(key)?.definition.action.firmware()
+        self.rollout(key)?.definition.action.main_firmware()
     }
 
     pub(super) fn command(&self, execution: &Execution) -> Option<Command> {

@@ -3,6 +3,8 @@
 //! An execution succeeds only once the registry has the version, so a new owner completes a write
 //! that its predecessor began.
 
+use std::time::Duration;
+
 use serde_json::json;
 
 use super::{
@@ -12,14 +14,9 @@ use super::{
     execution_status::Status,
     goal::{Effect, EffectOutcome},
     request::{StepTimer, Update},
+    version_reports::registration_shadow,
 };
-use crate::{
-    cluster::Release,
-    device::{DeviceRecord, REGISTRATION},
-    ids::{ClientId, ShadowName},
-    json::truncate_for_display,
-    topic::ShadowKind,
-};
+use crate::{cluster::Release, device::DeviceRecord, ids::ClientId, json::truncate_for_display};
 
 /// The [`Execution::code`] of a success that only the device's version shows.
 const RESULT_NOT_REPORTED: &str = "RESULT_NOT_REPORTED";
@@ -45,6 +42,20 @@ impl Execution {
         matches!(self.job_wait(), Some(JobWait::Version | JobWait::Registry))
     }
 
+    fn await_version(&mut self, is_confirmed: bool) {
+        let wait = if is_confirmed {
+            JobWait::Registry
+        } else {
+            JobWait::Version
+        };
+        self.code = Some(wait.code().to_owned());
+
+        // The device has overwritten the copied version before, as it would a component's. Do not repeat the job again.
+        if is_confirmed && self.installations() > 1 {
+            self.before = None;
+        }
+    }
+
     /// Whether a result still counts for an ended job, which the device may have run without `IN_PROGRESS`.
     pub(super) fn accepts_late_result(&self, status: Status) -> bool {
         self.number > 0
@@ -68,7 +79,9 @@ impl Batch<'_> {
         let is_confirming = execution.is_confirming();
         let claims_success = update.status == Status::Succeeded
             || (is_confirming && update.status == Status::InProgress);
-        let Some(firmware) = self.firmware(&execution.key).filter(|_| claims_success) else {
+        let rollout = self.rollout(&execution.key).filter(|_| claims_success);
+        let Some(firmware) = rollout.and_then(|rollout| rollout.definition.action.firmware())
+        else {
             return Ok(());
         };
 
@@ -82,22 +95,24 @@ impl Batch<'_> {
             return Ok(());
         }
 
-        // New details replace those of a progress report, which may name only the target version.
-        let details = update.details.as_ref().unwrap_or(&execution.details);
+        // An owner on release 0.3 would offer a job that is still open to the device again.
+        let is_upgraded = self.context.store.oldest_release() >= Release::V0_4;
+        let can_wait = is_upgraded && firmware.component.is_none();
+        // A progress report may name only the target version. Release 0.3 accepts that.
+        let earlier = reported_version(&execution.details)
+            .filter(|_| !is_upgraded && update.details.is_none());
         let is_confirmed = firmware.trusts_status
             || execution.job_wait() == Some(JobWait::Registry)
-            || firmware.has_version(reported_version(details));
-        // An owner on release 0.3 would offer a job that is still open to the device again.
-        let can_wait = self.context.store.oldest_release() >= Release::V0_4;
+            || firmware.has_version(reported.or(earlier));
+
         if self.is_installed(execution)? || (is_confirmed && !can_wait) {
             update.status = Status::Succeeded;
+        } else if is_confirmed && self.has_reported_during(execution)? {
+            // The device maintains its version itself, and the image may be for a component.
+            execution.before = None;
+            update.status = Status::Succeeded;
         } else if can_wait {
-            let wait = if is_confirmed {
-                JobWait::Registry
-            } else {
-                JobWait::Version
-            };
-            execution.code = Some(wait.code().to_owned());
+            execution.await_version(is_confirmed);
             update.status = Status::InProgress;
             update.step = if is_confirming {
                 StepTimer::Keep
@@ -111,6 +126,12 @@ impl Batch<'_> {
             update.status = Status::Failed;
         }
         Ok(())
+    }
+
+    fn has_reported_during(&self, execution: &Execution) -> ReadResult<bool> {
+        execution.started_at.map_or(Ok(false), |started_at| {
+            self.has_reported_since(&execution.key, started_at + Duration::from_secs(1))
+        })
     }
 
     /// Whether the registry shows the version of this firmware job.
@@ -198,7 +219,6 @@ impl Batch<'_> {
 
 /// The registry derives `firmware` from this shadow, so the device's next report replaces the value.
 fn registry_update(version: Option<&str>) -> Effect {
-    let name = ShadowName::parse(REGISTRATION).expect("the name is valid");
     let update = json!({ "state": { "reported": { "firmware_version": version } } });
-    Effect::Shadow(ShadowKind::Named(name), update.to_string().into())
+    Effect::Shadow(registration_shadow(), update.to_string().into())
 }

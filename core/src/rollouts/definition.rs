@@ -94,6 +94,8 @@ pub struct Firmware {
     pub is_forced: bool,
     /// The job replaces the older firmware jobs that its device has not started.
     pub supersedes: bool,
+    /// The part that the image is for, such as a modem. Its version is not the device's `firmware`.
+    pub component: Option<Name>,
     /// For a started job while no node can sign a URL.
     pub document_without_url: Box<str>,
 }
@@ -122,6 +124,12 @@ impl Action {
         } else {
             None
         }
+    }
+
+    /// Returns the firmware, if the registry tracks its version.
+    pub(super) fn main_firmware(&self) -> Option<&Firmware> {
+        self.firmware()
+            .filter(|firmware| firmware.component.is_none())
     }
 
     /// Returns the field name in a spec.

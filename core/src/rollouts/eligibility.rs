@@ -48,7 +48,7 @@ pub(super) fn running_version(record: &DeviceRecord) -> Option<&str> {
 
 /// Whether a newer rollout skipped the device because the user wants it to keep its version.
 fn is_rollback(execution: &Execution, newer: &Rollout, older: &Firmware) -> bool {
-    let firmware = newer.definition.action.firmware();
+    let firmware = newer.definition.action.main_firmware();
     execution.code.as_deref() == Some(ALREADY_INSTALLED)
         && newer.status.cancel.is_none()
         && firmware.is_some_and(|firmware| firmware.reverts(older))
@@ -129,7 +129,9 @@ impl<'a> Batch<'a> {
             .rollout()
             .and_then(|id| self.tracker.progress.get(&id));
         let is_initial = progress.is_none_or(|progress| progress.settled == 0);
-        self.expect_version(execution, running_version(&record).filter(|_| is_initial));
+        let running = running_version(&record);
+        let is_chosen = is_initial && !self.was_updated_before_start(&execution.key, running)?;
+        self.expect_version(execution, running.filter(|_| is_chosen));
 
         if let Some(skip) = self.find_skip(execution, &record)?
             && (skip.code == WRONG_TYPE || self.other_updates(&execution.key).is_empty())
@@ -149,14 +151,14 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns an execution to the waiting devices of a continuous rollout, unless it would be skipped again.
-    pub(super) fn rejoin(&mut self, execution: &mut Execution, is_replaced: bool) -> ReadResult {
+    pub(super) fn rejoin(&mut self, execution: &mut Execution, is_reset: bool) -> ReadResult {
         let mut next = Execution {
             reason: None,
             code: None,
             retries: (0, 0),
             ..execution.clone()
         };
-        if is_replaced {
+        if is_reset {
             next.before = None;
             next.details.clear();
         }
@@ -186,7 +188,11 @@ impl<'a> Batch<'a> {
                 .as_ref()
                 .is_none_or(|skip| skip.code == ALREADY_INSTALLED)
         {
-            let others = self.other_updates(&execution.key).into_iter();
+            let key = &execution.key;
+            let others = self.tracker.open_of(&key.device).filter(|other| {
+                self.checked_firmware(&other.key).is_some()
+                    && !self.is_newer(self.rollout(&other.key), key)
+            });
             let queued = others.filter(|other| {
                 let is_reverted = skip.is_some()
                     && self
@@ -266,7 +272,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Whether `other` is the user's later decision. Mirrors arrive in any order, so only the cloud compares them.
-    fn is_newer(&self, other: Option<&Rollout>, key: &Key) -> bool {
+    pub(super) fn is_newer(&self, other: Option<&Rollout>, key: &Key) -> bool {
         other.zip(self.rollout(key)).is_some_and(|(other, own)| {
             match (other.status.is_mirror, own.status.is_mirror) {
                 (true, true) => false,
@@ -412,13 +418,13 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the device's last reported firmware success, unless it belongs to a newer rollout.
-    fn previous_update(&self, key: &Key) -> ReadResult<Option<Execution>> {
+    pub(super) fn previous_update(&self, key: &Key) -> ReadResult<Option<Execution>> {
         let mut updates = Vec::new();
         for other in self
             .context
             .rollouts
             .iter()
-            .filter(|other| other.definition.action.firmware().is_some())
+            .filter(|other| other.definition.action.main_firmware().is_some())
         {
             let update = self.get(&Key::for_rollout(other.id(), key.device.clone()))?;
             updates.extend(update.filter(Execution::has_reported_success));
@@ -429,13 +435,13 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the device's execution in another rollout, if that rollout installs this version.
-    fn update_to(
+    pub(super) fn update_to(
         &self,
         version: &str,
         other: &Rollout,
         key: &Key,
     ) -> ReadResult<Option<Execution>> {
-        let firmware = other.definition.action.firmware();
+        let firmware = other.definition.action.main_firmware();
         if !firmware.is_some_and(|firmware| firmware.has_version(Some(version))) {
             return Ok(None);
         }

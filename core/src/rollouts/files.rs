@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Cancel, Rollout};
+use super::{Action, Rollout};
 use crate::{
     artifacts::{Artifact, contains_type, urls},
     ids::Name,
     query::Query,
     resource::{Catalog, ChangeError, Kind, Resource},
-    time::Timestamp,
 };
 
 /// An artifact as it was when the rollout was saved. Stored as JSON.
@@ -85,6 +84,10 @@ impl JobFiles {
         self.artifacts.is_empty()
     }
 
+    pub(super) fn lacks_artifact(&self) -> bool {
+        self.artifacts.values().any(Option::is_none)
+    }
+
     pub(super) fn uses(&self, artifact: &Name) -> bool {
         self.artifacts.contains_key(artifact)
     }
@@ -153,8 +156,7 @@ impl Rollout {
     /// Returns the job document, if a gateway can fill its placeholders.
     pub(super) fn deliverable_document(&self) -> Option<&str> {
         let action = &self.definition.action;
-        if self.files.has_invalid_placeholder || self.files.artifacts.values().any(Option::is_none)
-        {
+        if self.files.has_invalid_placeholder || self.files.lacks_artifact() {
             None
         } else if self.files.lacks_url_key {
             action
@@ -165,15 +167,12 @@ impl Rollout {
         }
     }
 
-    /// Whether devices may still request an earlier file under this artifact's name.
-    fn reserves(&self, artifact: &Name, now: Timestamp) -> bool {
+    /// Whether the rollout may release more devices for an earlier file with this artifact's name.
+    fn reserves(&self, artifact: &Name) -> bool {
         let status = &self.status;
-        let is_pinned = status.artifacts.contains_key(artifact);
-        if status.state.has_ended() {
-            is_pinned && status.cancel != Some(Cancel::All) && self.needs_mirror(now)
-        } else {
-            is_pinned || status.stage > 0
-        }
+        let has_released_firmware = status.stage > 0 && self.definition.action.firmware().is_some();
+        status.cancel.is_none()
+            && (status.artifacts.contains_key(artifact) || has_released_firmware)
     }
 }
 
@@ -198,19 +197,15 @@ pub(super) fn pin(catalog: &Catalog, action: &Action) -> BTreeMap<Name, PinnedAr
 }
 
 /// Rejects a job with a missing artifact, or with a placeholder that no node can fill. A plain
-/// job that starts later may precede its upload.
-pub(super) fn check_job(
-    catalog: &Catalog,
-    action: &Action,
-    starts_later: bool,
-) -> Result<(), String> {
+/// job waits for its upload instead.
+pub(super) fn check_job(catalog: &Catalog, action: &Action) -> Result<(), String> {
     if let Some(placeholder) = action.document().and_then(urls::invalid_placeholder) {
         return Err(format!(
             "cannot fill the placeholder `{placeholder}`: write `${{umbel:artifact:NAME}}`, or \
              `${{umbel:artifact:NAME?expires_in=12h}}` with at most `7d`"
         ));
     }
-    if starts_later && action.firmware().is_none() {
+    if action.firmware().is_none() {
         return Ok(());
     }
 
@@ -223,21 +218,15 @@ pub(super) fn check_job(
 impl Catalog {
     /// Returns the unfinished rollouts whose job needs an artifact.
     pub(crate) fn rollouts_using(&self, artifact: &Name) -> Vec<Rollout> {
-        let mut rollouts = self.rollouts_naming(artifact);
-        rollouts.retain(|rollout| !rollout.status.state.has_ended());
-        rollouts
-    }
-
-    fn rollouts_naming(&self, artifact: &Name) -> Vec<Rollout> {
         self.list(Kind::Rollout, None)
             .filter(|(_, resource)| resource.spec.contains(artifact.as_str()))
             .filter_map(|(name, resource)| self.rollout_of(name, resource))
-            .filter(|rollout| rollout.files.uses(artifact))
+            .filter(|rollout| !rollout.status.state.has_ended() && rollout.files.uses(artifact))
             .collect()
     }
 
     /// Rejects another file under the name of a deleted artifact while a rollout uses that name,
-    /// because devices request MQTT streams by name. A rollout that released devices without a pin
+    /// because devices request MQTT streams by name. A firmware rollout that released devices without a pin
     /// accepts no file.
     pub(crate) fn check_new_artifact(
         &self,
@@ -245,15 +234,13 @@ impl Catalog {
         resource: &Resource,
     ) -> Result<(), ChangeError> {
         let artifact = Artifact::from_spec(&resource.fields()).map_err(ChangeError::Invalid)?;
-        for rollout in self.rollouts_naming(name) {
+        for rollout in self.rollouts_using(name) {
             let pin = rollout.status.artifacts.get(name);
-            if rollout.reserves(name, resource.changed_at)
-                && !pin.is_some_and(|pin| pin.matches(&artifact))
-            {
+            if rollout.reserves(name) && !pin.is_some_and(|pin| pin.matches(&artifact)) {
                 let pinned =
                     pin.map(|pin| format!(" (version {}, SHA-256 {})", pin.version, pin.sha256));
                 return Err(ChangeError::State(format!(
-                    "the rollout `{}` uses an earlier artifact `{name}`{}: use another name, or abort and delete the rollout",
+                    "the rollout `{}` uses an earlier artifact `{name}`{}: use another name, or abort the rollout",
                     rollout.name,
                     pinned.unwrap_or_default()
                 )));

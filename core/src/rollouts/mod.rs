@@ -42,6 +42,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod version_reports;
 mod withdraw;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -303,6 +303,8 @@ impl Batch<'_> {
             let may_rejoin = is_replaced || execution.status == Status::Skipped;
             if may_rejoin && self.skip_reason(action, device)?.is_none() {
                 self.rejoin(&mut execution, is_replaced)?;
+            } else {
+                self.repeat_lost_update(rollout, &mut execution)?;
             }
         } else if is_untouched(&execution)
     // The update itself takes a device out of a query such as `firmware:<2.1`.

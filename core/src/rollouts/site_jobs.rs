@@ -172,12 +172,13 @@ impl Rollout {
     }
 
     /// Whether sites keep their mirror even without open jobs. Devices finish the jobs that they started before an abort.
+    /// The mirror must not keep the name of a deleted artifact from its next file.
     pub fn needs_mirror(&self, now: Timestamp) -> bool {
         self.status.state != State::Done
             && self
                 .status
                 .ended_at
-                .is_none_or(|at| now.since(at) < REPORT_GRACE)
+                .is_none_or(|at| now.since(at) < REPORT_GRACE && !self.files.lacks_artifact())
     }
 
     /// Extracts the spec of the mirror from this rollout's stored spec. Gates can hold secrets, and targets name other sites' devices.

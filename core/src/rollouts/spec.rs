@@ -238,11 +238,7 @@ fn check_start(
         Action::Command(command) if catalog.is_deprecated(&command.name) => {
             wrong(format!("the command `{}` is deprecated", command.name))
         },
-        Action::Job { .. } => {
-            let starts_later =
-                definition.is_draft || definition.schedule.start.is_some_and(|start| start > now);
-            files::check_job(catalog, &definition.action, starts_later).or_else(wrong)
-        },
+        Action::Job { .. } => files::check_job(catalog, &definition.action).or_else(wrong),
         Action::Edit(patch) => action_spec::check_record_patch(catalog, patch).or_else(wrong),
         Action::Command(_) | Action::Shadow(..) | Action::RenewCertificate => Ok(()),
     }

@@ -3,6 +3,7 @@
 mod deleted;
 mod firmware;
 mod firmware_order;
+mod firmware_reports;
 mod holds;
 mod profiles;
 mod site_jobs;

@@ -6,7 +6,7 @@ use crate::{
     rollouts::{Availability, Observed, Step, next_step},
 };
 
-const SUCCEEDED: &str = r#"{"status":"SUCCEEDED"}"#;
+pub(super) const SUCCEEDED: &str = r#"{"status":"SUCCEEDED"}"#;
 
 impl Fixture {
     /// Starts with the artifacts `1`, `2` and `3`, which have these versions.
@@ -90,7 +90,7 @@ fn plain_job(url: &str) -> Value {
     json!({"action": {"job": {"document": {"url": url}}}})
 }
 
-fn continuous(query: &str) -> Value {
+pub(super) fn continuous(query: &str) -> Value {
     let mut spec = firmware("2");
     spec["targets"] = json!({"query": query, "continuous": true});
     spec
@@ -336,8 +336,15 @@ fn a_started_job_of_an_aborted_rollout_does_not_get_another_file() {
         world.defined.control(operation).unwrap();
     }
     world.defined.change(Artifact, "2", Verb::Delete).unwrap();
-    assert!(world.upload("2", "f").is_err());
+    world.upload("2", "f").unwrap();
     assert_eq!(world.offered(), Value::Null);
+    assert!(
+        !world
+            .rollouts
+            .named(&name("r"))
+            .unwrap()
+            .needs_mirror(world.defined.now)
+    );
     assert_eq!(world.shown("r"), "in progress FILE_UNAVAILABLE");
 
     world.start("fix", &firmware("3"));
@@ -356,6 +363,18 @@ fn a_draft_can_precede_its_artifact_and_pins_it_at_the_start() {
     world.defined.catalog.put(Artifact, &name("9"), None);
     assert!(world.upload("9", "f").is_err());
     world.upload("9", "9").unwrap();
+}
+
+#[test]
+fn a_running_job_waits_for_the_first_upload_of_its_artifact() {
+    let mut world = Fixture::running("1");
+    world.start("r", &plain_job("${umbel:artifact:9}"));
+    world.defined.control(RolloutOperation::Advance).unwrap();
+    assert_eq!(world.offered(), Value::Null);
+
+    world.upload("9", "9").unwrap();
+    world.release("r");
+    assert_eq!(world.offered(), "r");
 }
 
 #[test]
@@ -412,7 +431,6 @@ fn a_rollout_waits_for_its_file_and_for_the_key_of_its_urls() {
 fn a_job_with_a_placeholder_that_cannot_be_filled_is_rejected() {
     let mut world = Fixture::running("1");
     for url in [
-        "${umbel:artifact:9}",
         "${umbel:artifact:2",
         "${umbel:artifact:2?expires_in=8d}",
         "${aws:iot:s3-presigned-url:file}",

@@ -95,3 +95,29 @@ fn a_rollback_stops_a_device_that_waits_for_the_bad_version() {
     world.release("r");
     assert_eq!(world.shown("r"), "skipped SUPERSEDED");
 }
+
+#[test]
+fn a_forced_rollout_supersedes_only_older_jobs() {
+    let mut world = Fixture::running("1");
+    world.start("older", &firmware("2"));
+    let action = json!({"firmware": {"artifact": "2", "force": true, "supersede": true}});
+    world.prepare("r", &json!({"action": action}));
+    world.start("newer", &firmware("3"));
+    world.release("r");
+    assert_eq!(world.shown("older"), "skipped SUPERSEDED");
+    assert_eq!(world.shown("newer"), "queued");
+}
+
+#[test]
+fn a_deferred_job_starts_when_the_running_update_loses_its_artifact() {
+    let mut world = Fixture::running("1");
+    world.start("r", &firmware("2"));
+    world.job("start-next", "");
+    world.start("fix", &firmware("3"));
+    world
+        .defined
+        .catalog
+        .put(resource::Kind::Artifact, &name("2"), None);
+    world.advance(Duration::ZERO);
+    assert_eq!(world.offered(), "fix");
+}

@@ -1,0 +1,114 @@
+//! Decisions that depend on the time at which a device reported its firmware version.
+
+use super::{
+    Rollout,
+    batch::{Batch, ReadResult},
+    eligibility::running_version,
+    execution_record::{Execution, Key},
+    execution_status::Status,
+};
+use crate::{
+    device::REGISTRATION, ids::ShadowName, query::version_order, shadow::Node, time::Timestamp,
+    topic::ShadowKind,
+};
+
+/// Ends the loop of a device whose bootloader reverts the image after each success.
+const INSTALLATIONS_MAX: u64 = 3;
+
+pub(super) fn registration_shadow() -> ShadowKind {
+    ShadowKind::Named(ShadowName::parse(REGISTRATION).expect("the name is valid"))
+}
+
+impl Execution {
+    /// Counts the attempts, without the retries since the last release.
+    pub(super) fn installations(&self) -> u64 {
+        self.number
+            .saturating_sub(u64::from(self.retries.0) + u64::from(self.retries.1))
+    }
+}
+
+impl Batch<'_> {
+    /// Shadows store whole seconds, so an earlier report within the same second counts too.
+    pub(super) fn has_reported_since(&self, key: &Key, since: Timestamp) -> ReadResult<bool> {
+        let shadow = self
+            .context
+            .store
+            .shadow(&key.device, &registration_shadow())?;
+        let version = shadow
+            .document()
+            .and_then(|document| document.reported.as_ref()?.tree().get("firmware_version"));
+        Ok(matches!(version, Some(Node::Leaf(_, seconds)) if *seconds >= since.seconds()))
+    }
+
+    /// Whether the device may have got its higher version while the rollout was a draft or scheduled.
+    pub(super) fn was_updated_before_start(
+        &self,
+        key: &Key,
+        running: Option<&str>,
+    ) -> ReadResult<bool> {
+        let Some((rollout, firmware)) = self.rollout(key).zip(self.checked_firmware(key)) else {
+            return Ok(false);
+        };
+        let status = &rollout.status;
+        let was_deferred = status.history.iter().any(|step| !step.state.has_started());
+        if !(was_deferred
+            && firmware.is_below(running)
+            && self.has_reported_since(key, status.created_at)?)
+        {
+            return Ok(false);
+        }
+
+        // Agents repeat their version at each start, which must not stop a planned rollback.
+        let previous = self
+            .previous_update(key)?
+            .and_then(|update| self.firmware(&update.key));
+        Ok(!previous.is_some_and(|previous| previous.has_version(running)))
+    }
+
+    /// Repeats the successful update of a device that has returned to a lower version, as after a factory reset.
+    pub(super) fn repeat_lost_update(
+        &mut self,
+        rollout: &Rollout,
+        execution: &mut Execution,
+    ) -> ReadResult {
+        if !(rollout.is_continuous() && self.has_lost_update(execution)?) {
+            return Ok(());
+        }
+        if execution.installations() < INSTALLATIONS_MAX {
+            return self.rejoin(execution, true);
+        }
+
+        execution.code = Some("VERSION_NOT_KEPT".to_owned());
+        execution.reason = Some(format!(
+            "the device returned to a lower version after {} attempts: check its bootloader, then create another rollout",
+            execution.number
+        ));
+        self.set_status(execution, Status::Failed);
+        Ok(())
+    }
+
+    fn has_lost_update(&self, execution: &Execution) -> ReadResult<bool> {
+        let key = &execution.key;
+        // Without a baseline, the registry may never have had this image's version.
+        let is_recorded = execution.status == Status::Succeeded && execution.before.is_some();
+        let firmware = self.firmware(key).filter(|_| is_recorded);
+        let Some(installed) = firmware.and_then(|firmware| firmware.version.as_deref()) else {
+            return Ok(false);
+        };
+        let record = self.context.store.record(&key.device)?;
+        let running = record.as_deref().and_then(running_version);
+        let Some(running) = running.filter(|running| {
+            !running.is_empty() && version_order::is_downgrade(running, installed)
+        }) else {
+            return Ok(false);
+        };
+
+        // The user has chosen the lower version.
+        for other in self.context.rollouts.iter() {
+            if self.is_newer(Some(other), key) && self.update_to(running, other, key)?.is_some() {
+                return Ok(false);
+            }
+        }
+        self.has_reported_since(key, execution.updated_at)
+    }
+}
