@@ -58,6 +58,26 @@ impl Artifact {
         })
     }
 
+    /// Rejects a version that would not reach devices as text. [`Self::from_spec`] accepts it, because release 0.3 stored any
+    /// version. Comparisons ignore a line ending.
+    pub fn check_version(&self) -> Result<(), InvalidField> {
+        let version = self.version.trim();
+        let cause = if version.contains(char::is_control) {
+            "a control character"
+        } else if urls::invalid_placeholder(version).is_some()
+            || !urls::named_artifacts(version).is_empty()
+        {
+            "a URL placeholder"
+        } else {
+            return Ok(());
+        };
+        let detail = format!(
+            "`{}` contains {cause}: use the version that devices report",
+            version.escape_debug()
+        );
+        Err(InvalidField::new("/spec/version", detail))
+    }
+
     /// Whether a device of this type may get the file. Ignores case, as queries do.
     pub fn allows_type(&self, device_type: Option<&str>) -> bool {
         self.device_types.is_empty() || contains_type(&self.device_types, device_type)

@@ -12,7 +12,7 @@ use umbel_core::{
         Artifact, BYTES_MAX,
         urls::{URL_LIFETIME, URL_LIFETIME_MAX},
     },
-    catalog::{self, Conditions, Kind, Verb},
+    catalog::{self, Conditions, InvalidField, Kind, Verb},
     json::{self, JsonObject, apply_merge_patch, members},
     time::parse_span,
 };
@@ -79,13 +79,50 @@ struct Upload {
     /// The SHA-256 of the file, in hexadecimal.
     #[param(required = true)]
     sha256: Option<String>,
-    /// A signature of the file, in Base64.
+    /// A signature of the file, in Base64. Default: that of the existing artifact.
     signature: Option<String>,
     /// A free-text description.
     description: Option<String>,
-    /// The device types that can install the file. Default: those of the existing artifact, or else all devices.
+    /// The device types that can install the file, repeated or separated by commas. Default: those of the existing artifact, or else all devices.
     #[param(required = false)]
     device_types: Vec<String>,
+}
+
+impl Upload {
+    /// Fills in the defaults, and validates the result. The upload of a lost file must not open the artifact to all devices.
+    fn resolve(&mut self, existing: Option<&Artifact>) -> Result<Artifact, InvalidField> {
+        let types = self.device_types.iter().flat_map(|list| list.split(','));
+        self.device_types = types.map(|name| name.trim().to_owned()).collect();
+        if let Some(existing) = existing {
+            if self.device_types.is_empty() {
+                self.device_types.clone_from(&existing.device_types);
+            }
+            if self.signature.is_none() {
+                self.signature.clone_from(&existing.signature);
+            }
+        }
+
+        let declared = Artifact::from_spec(&self.spec(1))?;
+        if existing.is_none() {
+            declared.check_version()?;
+        }
+        Ok(declared)
+    }
+
+    fn spec(&self, size: u64) -> JsonObject {
+        let fields = json!({
+            "version": self.version,
+            "sha256": self.sha256,
+            "signature": self.signature,
+            "description": self.description,
+            "size": size,
+            "device_types": (!self.device_types.is_empty()).then_some(&self.device_types),
+        });
+        apply_merge_patch(
+            &JsonObject::default(),
+            &members(&fields.to_string()).unwrap_or_default(),
+        )
+    }
 }
 
 /// Upload a firmware file, and create its artifact.
@@ -112,33 +149,19 @@ async fn upload(
     body: Body,
 ) -> Result<(Extension<Change>, Json<serde_json::Value>), Problem> {
     check_declared_size(&headers)?;
-    let (query, services): (Upload, _) = (parameters.parse()?, &context.services);
-    // The upload of a lost file must not open the artifact to all devices.
+    let services = &context.services;
+    let mut query: Upload = parameters.parse()?;
     let existing = services.catalog.read(|catalog| catalog.artifact(&name));
-    let device_types = [
-        Some(query.device_types),
-        existing.map(|artifact| artifact.device_types),
-    ]
-    .into_iter()
-    .flatten()
-    .find(|types| !types.is_empty());
-
-    let spec = |size: u64| {
-        let fields = json!({"version": query.version, "sha256": query.sha256, "signature": query.signature, "description": query.description, "size": size, "device_types": device_types});
-        apply_merge_patch(
-            &JsonObject::default(),
-            &members(&fields.to_string()).unwrap_or_default(),
-        )
-    };
-    let declared = Artifact::from_spec(&spec(1)).map_err(|error| {
+    let declared = query.resolve(existing.as_ref()).map_err(|error| {
         Problem::invalid(
             error.pointer.replace("/spec/", "query:"),
             "invalid",
             error.detail,
         )
     })?;
+
     let chunks = body.into_data_stream().map_err(body_error);
-    let spec = spec(
+    let spec = query.spec(
         services
             .cluster
             .0
@@ -303,4 +326,52 @@ async fn download(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     downloads::serve(verified, headers).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Artifact, Upload};
+
+    fn query(version: &str) -> Upload {
+        Upload {
+            version: Some(version.to_owned()),
+            sha256: Some("0".repeat(64)),
+            signature: None,
+            description: None,
+            device_types: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn only_a_stored_version_may_have_control_characters_or_url_placeholders() {
+        for version in ["2.1\r\n", "${VERSION}"] {
+            assert_eq!(query(version).resolve(None).unwrap().version, version);
+        }
+        for version in [
+            "2\n1",
+            "2\0",
+            "\u{1b}[2J",
+            "${umbel:artifact:a}",
+            "${umbel:artifact:",
+        ] {
+            assert_eq!(
+                query(version).resolve(None).unwrap_err().pointer,
+                "/spec/version"
+            );
+            let stored = Artifact::from_spec(&query(version).spec(1)).unwrap();
+            assert_eq!(query(version).resolve(Some(&stored)).unwrap(), stored);
+        }
+    }
+
+    #[test]
+    fn a_repeated_upload_keeps_the_signature_and_the_list_of_types() {
+        let mut first = Upload {
+            signature: Some("AAAA".to_owned()),
+            device_types: vec!["a, b".to_owned(), "c".to_owned()],
+            ..query("2")
+        };
+        let stored = first.resolve(None).unwrap();
+        assert_eq!(stored.device_types, ["a", "b", "c"]);
+        assert_eq!(query("2").resolve(Some(&stored)).unwrap(), stored);
+    }
 }

@@ -208,6 +208,10 @@ pub(crate) async fn replicate(
     let Some(artifact) = artifact else {
         return Ok(());
     };
+    if catalog.artifact(&change.name).is_none() {
+        artifact.check_version().map_err(ChangeError::Invalid)?;
+    }
+
     FetchArtifact::from(&artifact)
         .copy_to_quorum(cluster)
         .await
