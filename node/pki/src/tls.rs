@@ -116,7 +116,7 @@ pub fn any_issuer_verifier(
 }
 
 /// Like an optional [`any_issuer_verifier`], but names the CAs to the client. A browser would otherwise offer its user
-/// all personal certificates.
+/// all personal certificates. An expired certificate still gets its TLS alert, because no registration makes it valid.
 pub fn hinting_verifier(
     authorities: Arc<RootCertStore>,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
@@ -196,22 +196,27 @@ impl ClientCertVerifier for TolerantVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if self.issuers != AcceptedIssuers::Trusted {
+        if self.issuers == AcceptedIssuers::Any {
             return Ok(ClientCertVerified::assertion());
         }
         let verify = |now| self.inner.verify_client_cert(leaf, intermediates, now);
-        match verify(now) {
+        let result = match verify(now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
             )) => verify(later(now, CLOCK_SKEW)),
-            Err(error) => {
-                Version1::parse(leaf)
-                    .ok_or(error)?
-                    .verify(&self.authorities, now)?;
+            Err(error) => Version1::parse(leaf).ok_or(error).and_then(|certificate| {
+                certificate.verify(&self.authorities, now)?;
                 Ok(ClientCertVerified::assertion())
-            },
+            }),
             done @ Ok(_) => done,
+        };
+
+        if self.issuers == AcceptedIssuers::AnyWithHints
+            && !result.as_ref().is_err_and(is_outside_validity)
+        {
+            return Ok(ClientCertVerified::assertion());
         }
+        result
     }
 
     fn verify_tls12_signature(
@@ -253,6 +258,18 @@ impl ClientCertVerifier for TolerantVerifier {
             .filter(|scheme| known.contains(scheme))
             .collect()
     }
+}
+
+fn is_outside_validity(error: &Error) -> bool {
+    matches!(
+        error,
+        Error::InvalidCertificate(
+            CertificateError::Expired
+                | CertificateError::ExpiredContext { .. }
+                | CertificateError::NotValidYet
+                | CertificateError::NotValidYetContext { .. }
+        )
+    )
 }
 
 fn later(now: UnixTime, by: Duration) -> UnixTime {
@@ -350,5 +367,26 @@ mod tests {
             schemes, SIGNATURES,
             "all schemes are offered, cheapest first"
         );
+    }
+
+    #[test]
+    fn the_hinting_verifier_accepts_any_issuer_but_no_expired_certificate() {
+        let now = Timestamp::from_millis(1_790_000_000_000);
+        let day = Duration::from_hours(24);
+        let [own, foreign] =
+            ["own", "foreign"].map(|name| crate::Signer::create(name, now).unwrap());
+        let mut roots = RootCertStore::empty();
+        roots.add(own.certificate().der.clone()).unwrap();
+        let verifier = hinting_verifier(Arc::new(roots)).unwrap();
+
+        let device = DeviceId::parse("door").unwrap();
+        let today = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
+        for issuer in [own, foreign] {
+            let (leaf, _) = issuer.issue_device(&device, day, now).unwrap();
+            verifier.verify_client_cert(&leaf.der, &[], today).unwrap();
+            verifier
+                .verify_client_cert(&leaf.der, &[], later(today, 2 * day))
+                .unwrap_err();
+        }
     }
 }
