@@ -36,6 +36,10 @@ pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
         issuer: issuer(config),
         sites: SiteSettings {
             api_certificate: config.api.as_ref().map(|api| api.pair.certificate.clone()),
+            download_origin: config
+                .api
+                .as_ref()
+                .and_then(|api| api.download_origin.clone()),
         },
     }
 }

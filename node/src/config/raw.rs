@@ -337,6 +337,9 @@ section!(
         /// Maximum size of the TLS records that the listener sends, from `512B` to `16KiB`. Set it if devices with a small
         /// buffer download firmware without requesting a record size.
         tls_record_max: Option<Size> = None,
+        /// At an edge site: the address in the download URLs of the cloud's jobs, like `https://plant.example.com:443`. Set it
+        /// behind a port mapping or a load balancer. Default: a name in the certificate, and the bound port.
+        download_origin: Option<String> = None,
     }
 );
 

@@ -170,7 +170,28 @@ fn api(raw: &Raw) -> Result<Option<Api>, ConfigError> {
         pair: tls::api_certificate_files(&raw.api, &raw.tls)?,
         requests_per_minute: positive("api.requests_per_minute", rate)?,
         tls_record_max: record_max.transpose()?,
+        download_origin: raw
+            .api
+            .download_origin
+            .as_deref()
+            .map(download_origin)
+            .transpose()?,
     }))
+}
+
+fn download_origin(text: &str) -> Result<String, ConfigError> {
+    let origin = text.trim_end_matches('/');
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
+    if origin
+        .strip_prefix("https://")
+        .is_some_and(|host| host.bytes().all(is_allowed))
+    {
+        return Ok(origin.to_owned());
+    }
+    Err(invalid_value(
+        "api.download_origin",
+        format!("`{text}` must have the form `https://HOST` or `https://HOST:PORT`"),
+    ))
 }
 
 /// Resolves the unauthenticated HTTP API.
@@ -449,5 +470,22 @@ mod tests {
         assert!(listener(named).is_ok());
         let pointless = "identity = \"certificate\"\ncertificates = [\"cameras\"]";
         assert!(listener(pointless).is_err());
+    }
+
+    #[test]
+    fn a_download_origin_has_only_the_https_scheme_a_host_and_a_port() {
+        assert_eq!(
+            download_origin("https://[fd00::2]:443/").unwrap(),
+            "https://[fd00::2]:443"
+        );
+        for text in [
+            "hq",
+            "http://hq",
+            "https://",
+            "https://hq/api",
+            "https://hq\"",
+        ] {
+            assert!(download_origin(text).is_err(), "{text}");
+        }
     }
 }

@@ -183,6 +183,7 @@ pub struct Api {
     pub pair: CertificateFiles,
     pub requests_per_minute: u32,
     pub tls_record_max: Option<usize>,
+    pub download_origin: Option<String>,
 }
 
 /// See `[aws]`.

@@ -26,13 +26,12 @@ fn damage(node: &Member) {
     }
 }
 
-#[test]
-fn a_site_serves_the_firmware_of_a_cloud_rollout_even_without_its_link() {
-    let pair = SiteFixture::start();
+/// Returns a device of the site, and the job that it gets from the cloud.
+fn receive_job(pair: &SiteFixture) -> (Session, Value) {
     pair.join("--live");
     let mut device = pair.site().connect(Session::new("box"));
     device.subscribe("$aws/things/box/jobs/notify-next", 1);
-    super::remote_operations::await_online(&pair, "box");
+    super::remote_operations::await_online(pair, "box");
 
     upload(pair.cloud());
     let action = json!({"firmware": {"artifact": "v2", "download_origin": "https://cloud"}});
@@ -43,6 +42,23 @@ fn a_site_serves_the_firmware_of_a_cloud_rollout_even_without_its_link() {
         &json!({"spec": {"targets": {"devices": ["box"]}, "action": action}}),
     );
     let job: Value = serde_json::from_str(&device.message(TEST_TIMEOUT).unwrap().payload).unwrap();
+    (device, job)
+}
+
+#[test]
+fn a_site_can_configure_the_origin_of_its_download_urls() {
+    let mut options = plan(1);
+    options.more = "[api]\nbind = \"127.0.0.1:0\"\ndownload_origin = \"https://plant:443\"\n";
+    let pair = SiteFixture::new(Cluster::with(plan(1)), Cluster::with(options));
+    let (_, job) = receive_job(&pair);
+    let url = job["execution"]["jobDocument"]["url"].as_str().unwrap();
+    assert!(url.starts_with("https://plant:443/api/v1/"), "{url}");
+}
+
+#[test]
+fn a_site_serves_the_firmware_of_a_cloud_rollout_even_without_its_link() {
+    let pair = SiteFixture::start();
+    let (mut device, job) = receive_job(&pair);
 
     pair.line.cut();
     let url = job["execution"]["jobDocument"]["url"].as_str().unwrap();

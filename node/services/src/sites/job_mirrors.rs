@@ -55,8 +55,11 @@ impl SiteService {
         downloader: &mut Downloader,
     ) -> Result<(), Obstacle> {
         let catalog = &self.certificates.catalog;
-        let spec = localize_mirror(&source.spec, self.download_origin().as_deref())
-            .map_err(Obstacle::Permanent)?;
+        let origin = self
+            .download_origin
+            .clone()
+            .or_else(|| self.default_origin());
+        let spec = localize_mirror(&source.spec, origin.as_deref()).map_err(Obstacle::Permanent)?;
         for (name, spec) in &source.artifacts {
             self.mirror_artifact(name, spec, dialer, downloader).await?;
         }
@@ -182,7 +185,7 @@ impl SiteService {
         Ok(())
     }
 
-    fn download_origin(&self) -> Option<String> {
+    fn default_origin(&self) -> Option<String> {
         let chain = load_certificates(self.api_certificate.as_deref()?).ok()?;
         choose_origin(&server_names(chain.first()?), *self.api_address.get()?)
     }

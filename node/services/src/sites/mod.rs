@@ -57,6 +57,8 @@ const LONG_POLLS_MAX: usize = 100;
 pub struct SiteSettings {
     /// The certificate file of the HTTPS API. Join tokens pin its CA.
     pub api_certificate: Option<PathBuf>,
+    /// Overrides the origin of the URLs in the cloud's jobs.
+    pub download_origin: Option<String>,
 }
 
 /// Implements both ends of a site link.
@@ -67,6 +69,7 @@ pub struct SiteService {
     shards: u16,
     /// Path of the API's TLS certificate, if any.
     api_certificate: Option<PathBuf>,
+    download_origin: Option<String>,
     waiting: Semaphore,
     /// The bound address of the HTTPS API, if any.
     api_address: OnceLock<SocketAddr>,
@@ -89,6 +92,7 @@ impl SiteService {
             signers: Arc::clone(signers),
             shards,
             api_certificate: settings.api_certificate,
+            download_origin: settings.download_origin,
             waiting: Semaphore::new(LONG_POLLS_MAX),
             api_address: OnceLock::new(),
         })
