@@ -109,10 +109,10 @@ impl Executions {
             shards,
             listing: listing.clone(),
         };
-        let mut devices = self.0.0.scatter(request).await?.concat();
-        devices.sort();
-        devices.truncate(listing.limit);
-        Ok(devices)
+        Ok(first_devices(
+            &self.0.0.scatter(request).await?,
+            listing.limit,
+        ))
     }
 
     /// Like [`Self::devices_of_site`], for jobs. Fails until every node runs release 0.4.
@@ -124,10 +124,10 @@ impl Executions {
             shards,
             listing: listing.clone(),
         };
-        let mut devices = self.0.0.scatter(request).await?.concat();
-        devices.sort();
-        devices.truncate(listing.limit);
-        Ok(devices)
+        Ok(first_devices(
+            &self.0.0.scatter(request).await?,
+            listing.limit,
+        ))
     }
 
     /// Stores the status that a site reports for a command. Fails until every node runs release 0.3.
@@ -152,12 +152,9 @@ impl Executions {
 
     /// Releases devices of a rollout until each shard reaches its quota. Driver only.
     pub async fn release(&self, rollout: u64, quotas: &[(ShardId, u64)]) -> Result<(), Refused> {
-        let request = |shards: Vec<ShardId>| {
-            let theirs = quotas.iter().filter(|(shard, _)| shards.contains(shard));
-            ReleaseDevices {
-                rollout,
-                quotas: theirs.copied().collect(),
-            }
+        let request = |shards: Vec<ShardId>| ReleaseDevices {
+            rollout,
+            quotas: quotas_of(quotas, &shards),
         };
         self.0.0.scatter(request).await.map(drop)
     }
@@ -172,12 +169,9 @@ impl Executions {
         if !self.0.0.supports::<ReleasePresentDevices>() {
             return self.release(rollout, quotas).await;
         }
-        let request = |shards: Vec<ShardId>| {
-            let theirs = quotas.iter().filter(|(shard, _)| shards.contains(shard));
-            ReleasePresentDevices {
-                rollout,
-                quotas: theirs.copied().collect(),
-            }
+        let request = |shards: Vec<ShardId>| ReleasePresentDevices {
+            rollout,
+            quotas: quotas_of(quotas, &shards),
         };
         self.0.0.scatter(request).await.map(drop)
     }
@@ -186,4 +180,19 @@ impl Executions {
     pub async fn publish(&self, event: Message) {
         self.0.local().common.outbox.publish(Arc::new(event)).await;
     }
+}
+
+fn first_devices(pages: &[Vec<ClientId>], limit: usize) -> Vec<ClientId> {
+    let mut devices = pages.concat();
+    devices.sort();
+    devices.truncate(limit);
+    devices
+}
+
+fn quotas_of(quotas: &[(ShardId, u64)], shards: &[ShardId]) -> Vec<(ShardId, u64)> {
+    quotas
+        .iter()
+        .filter(|(shard, _)| shards.contains(shard))
+        .copied()
+        .collect()
 }

@@ -10,7 +10,7 @@ use umbel_core::{
     rollouts::execution::{Execution, Progress, Rejection, Reply, Request, RequestId, Status},
 };
 
-use super::{inbox::Work, queries};
+use super::{inbox::Work, queries, site_index::SiteIndex};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -199,15 +199,9 @@ impl Rpc for ListSiteDevices {
     type Reply = Vec<ClientId>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let shards = fleet.owned(&self.shards)?;
-        let of = |shard: &Arc<Shard>| {
-            shard
-                .executions
-                .sites
-                .lock()
-                .devices_with_commands(&self.listing)
-        };
-        Ok(shards.iter().flat_map(of).collect())
+        site_devices(fleet, &self.shards, |index| {
+            index.devices_with_commands(&self.listing)
+        })
     }
 }
 
@@ -222,16 +216,22 @@ impl Rpc for ListSiteJobDevices {
     type Reply = Vec<ClientId>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let shards = fleet.owned(&self.shards)?;
-        let of = |shard: &Arc<Shard>| {
-            shard
-                .executions
-                .sites
-                .lock()
-                .devices_with_jobs(&self.listing)
-        };
-        Ok(shards.iter().flat_map(of).collect())
+        site_devices(fleet, &self.shards, |index| {
+            index.devices_with_jobs(&self.listing)
+        })
     }
+}
+
+fn site_devices(
+    fleet: &LocalFleet,
+    shards: &[ShardId],
+    select: impl Fn(&SiteIndex) -> Vec<ClientId>,
+) -> Result<Vec<ClientId>, Refused> {
+    let shards = fleet.owned(shards)?;
+    Ok(shards
+        .iter()
+        .flat_map(|shard| select(&shard.executions.sites.lock()))
+        .collect())
 }
 
 async fn release(
