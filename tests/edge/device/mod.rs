@@ -3,6 +3,7 @@
 mod configuration;
 mod executions;
 mod firmware;
+mod firmware_jobs;
 mod library;
 mod provisioning;
 mod queue;
