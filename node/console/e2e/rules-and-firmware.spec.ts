@@ -23,12 +23,25 @@ test('firmware is uploaded and becomes the action of a rollout', async ({ page, 
   await dialog.getByLabel('Device type').fill('door');
   await dialog.getByLabel('File').setInputFiles({ name: 'door.bin', mimeType: '', buffer: Buffer.alloc(500_000, 1) });
   await dialog.getByRole('button', { name: 'Upload' }).click();
-  await page.getByRole('region', { name: 'Versions in the fleet' }).getByRole('link', { name: 'Roll out' }).click();
+  await expect(
+    page.getByRole('region', { name: 'Versions in the fleet' }).getByRole('link', { name: 'Roll out' }),
+  ).toBeVisible();
+  await page.goto('/catalog/artifacts');
+  await page
+    .getByRole('row', { name: /door-9.*488 KiB/ })
+    .getByRole('link', { name: 'Roll out' })
+    .click();
   await dialog.getByLabel('Name', { exact: true }).fill('door-9');
+  await expect(dialog.getByLabel('Timeout per device')).toHaveValue('');
+  await dialog.getByLabel('Download origin').fill('https://fleet');
+  await dialog.getByRole('checkbox', { name: /^Replace older/ }).check();
   await dialog.getByRole('checkbox', { name: /^Save as a draft/ }).check();
   await dialog.getByRole('button', { name: 'Save draft' }).click();
   await expect(page).toHaveURL(/rollouts\/door-9/);
   expect(await api.get('rollouts/door-9')).toMatchObject({
-    spec: { targets: { query: 'type:door' }, action: { firmware: { artifact: 'door-9' } } },
+    spec: {
+      targets: { query: 'type:door' },
+      action: { firmware: { artifact: 'door-9', download_origin: 'https://fleet', supersede: true } },
+    },
   });
 });

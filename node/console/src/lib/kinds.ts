@@ -1,6 +1,6 @@
 /** Display settings for each resource kind. Only the node validates resources. */
 import type { Resource, Spec } from './catalog';
-import { humanize } from './format';
+import { bytes, humanize } from './format';
 import { isObject } from './json';
 
 export interface Kind {
@@ -248,6 +248,7 @@ export function detailUrl(kinds: string, name: string): string {
 export function formatCell(resource: Resource, member: string): string {
   const text = (value: unknown): string => {
     if (typeof value === 'boolean') return value ? 'yes' : 'no';
+    if (member === 'size' && typeof value === 'number') return bytes(value);
     if (Array.isArray(value)) return value.map(text).join(value.some(isObject) ? '; ' : ', ');
     if (member === 'rights' && isObject(value)) return `${text(value.verbs)}: ${text(value.kinds)}`;
     return typeof value === 'string' ? value : value == null ? '' : JSON.stringify(value);

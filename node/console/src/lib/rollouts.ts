@@ -1,6 +1,6 @@
 /** Types of rollout specs, which the OpenAPI document leaves open, and labels for rollout states. */
 import type { Schemas } from './api';
-import { humanize } from './format';
+import { humanize, plural } from './format';
 import { term } from './query';
 import type { Tone } from './ui';
 
@@ -28,6 +28,7 @@ export interface RolloutSpec {
   action: { configuration?: { name: string; version: string }; command?: { name: string } } & Record<string, unknown>;
   stages?: Stage[];
   timeout?: string;
+  expires?: string;
   draft?: boolean;
 }
 
@@ -39,6 +40,24 @@ export interface ArtifactSpec {
 /** The query for the devices that can install an artifact. Empty if it names no types. */
 export function artifactTargets(spec?: ArtifactSpec): string {
   return (spec?.device_types ?? []).map((type) => term('type', type)).join(' OR ');
+}
+
+export function firmwareAction(
+  artifact: string,
+  options: { origin: string; component: string; trustsStatus: boolean; supersedes: boolean },
+): object {
+  return {
+    artifact,
+    download_origin: options.origin.trim() || undefined,
+    component: options.component.trim() || undefined,
+    trust_status: options.trustsStatus || undefined,
+    supersede: options.supersedes || undefined,
+  };
+}
+
+/** A firmware download on a slow link can take days. */
+export function defaultTimeout(action: string): string {
+  return action === 'firmware' ? '' : '10m';
 }
 
 /** Explains an execution's status. The node gives no reason for a normal wait. */
@@ -57,12 +76,17 @@ export function executionReason(
 
 export const FAILURES = ['failed', 'rejected', 'timed_out', 'expired'];
 const IN_PROGRESS = ['queued', 'sent', 'in_progress', 'reverting'];
-const EXCLUDED = ['canceled', 'skipped'];
 
 type Counts = Record<string, number>;
 
 export function sum(counts: Counts, statuses = Object.keys(counts)): number {
   return statuses.reduce((all, status) => all + (counts[status] ?? 0), 0);
+}
+
+export function waitNotice(awaited: string, counts: Counts = {}): { tone: Tone; text: string } {
+  const failed = sum(counts, FAILURES);
+  const text = `Waiting for ${awaited}.`;
+  return failed > 0 ? { tone: 'warn', text: `${plural(failed, 'device')} failed. ${text}` } : { tone: 'info', text };
 }
 
 const OUTCOMES: Record<string, { tone: Tone; label: string }> = {
@@ -73,12 +97,12 @@ const OUTCOMES: Record<string, { tone: Tone; label: string }> = {
 };
 
 /** A rollout that is done has a neutral tone while its outcome is unknown. */
-export function rolloutState({ state, outcome }: RolloutStatus): { tone: Tone; label: string } {
+export function rolloutState({ state, outcome, counts }: RolloutStatus): { tone: Tone; label: string } {
   const result = OUTCOMES[outcome ?? ''];
   if (result) return result;
   const tones: Record<string, Tone> = {
     paused: 'warn',
-    running: 'info',
+    running: sum(counts ?? {}, FAILURES) > 0 ? 'warn' : 'info',
     rolling_back: 'info',
     aborting: 'info',
   };
@@ -96,7 +120,8 @@ export function barSegments(counts: Counts): { value: number; tone: Tone; label:
     { value: sum(counts, ['succeeded']), tone: 'ok', label: 'succeeded' },
     { value: sum(counts, FAILURES), tone: 'bad', label: 'failed' },
     { value: sum(counts, IN_PROGRESS), tone: 'info', label: 'in progress' },
-    { value: sum(counts, ['waiting', 'reverted', ...EXCLUDED]), tone: 'idle', label: 'waiting or unchanged' },
+    { value: sum(counts, ['waiting', 'reverted', 'canceled']), tone: 'idle', label: 'waiting or unchanged' },
+    { value: sum(counts, ['skipped']), tone: 'idle', label: 'skipped' },
   ];
 }
 

@@ -5,13 +5,15 @@
   import { formatCell, exampleCommand, kindOf, detailUrl } from '../kinds';
   import { load } from '../load.svelte';
   import { router } from '../router.svelte';
-  import { Card, Empty, Loaded, Time } from '../ui';
+  import { session } from '../session.svelte';
+  import { Button, Card, Empty, Loaded, Time } from '../ui';
   import NewButton from './NewButton.svelte';
   import Pager from './Pager.svelte';
 
   let { kinds }: { kinds: string } = $props();
 
   const kind = $derived(kindOf(kinds));
+  const canRollOut = $derived(kinds === 'artifacts' && session.may('rollouts', 'write'));
   const listing = load((signal) => catalog.page(kinds, router.param('cursor'), signal), { on: ['catalog'] });
 </script>
 
@@ -38,6 +40,7 @@
                   {member === 'rights' ? 'Permissions' : fieldLabel(member)}
                 </th>{/each}
               <th class="wide-only">Changed</th>
+              {#if canRollOut}<th><span class="sr-only">Actions</span></th>{/if}
             </tr>
           </thead>
           <tbody>
@@ -55,6 +58,11 @@
                   {#if resource.revision}<Time at={resource.changed_at} /> by {author(resource.changed_by)}{:else}built
                     in{/if}
                 </td>
+                {#if canRollOut}
+                  <td>
+                    <Button small href="/rollouts?new=1&artifact={encodeURIComponent(resource.name)}">Roll out</Button>
+                  </td>
+                {/if}
               </tr>
             {/each}
             {#each configured as { name, file, node } (name)}

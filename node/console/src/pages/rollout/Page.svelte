@@ -5,7 +5,7 @@
   import { load } from '$lib/load.svelte';
   import Activate from '$lib/parts/Activate.svelte';
   import Stats from '$lib/parts/Stats.svelte';
-  import { barSegments, rolloutState, type RolloutSpec } from '$lib/rollouts';
+  import { barSegments, rolloutState, waitNotice, type RolloutSpec } from '$lib/rollouts';
   import { link } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Status, Time } from '$lib/ui';
@@ -60,7 +60,8 @@
           <bdi>{capitalize(status.reason ?? '')}</bdi>
         </p>
       {:else if status.waits_for}
-        <p class="notice info">Waiting for {status.waits_for}.</p>
+        {const notice = $derived(waitNotice(status.waits_for, counts))}
+        <p class="notice {notice.tone}">{notice.text}</p>
       {:else if status.outcome === 'no_devices'}
         <p class="notice warn">This rollout changed no device. Check its targets and the list of devices below.</p>
       {:else if (status.outcome === 'succeeded' || status.outcome === 'partial') && given && active && active !== given.version}
@@ -102,6 +103,10 @@
                       {given.name}
                       {given.version}
                     </a>
+                  {:else if spec.action.firmware}
+                    {#each Object.entries(spec.action.firmware) as [field, value] (field)}
+                      <div>{capitalize(humanize(field))}: <bdi>{String(value)}</bdi></div>
+                    {/each}
                   {:else}<code>{JSON.stringify(spec.action[status.action])}</code>{/if}
                 </dd>
                 {#each status.artifacts ?? [] as artifact (artifact.name)}
@@ -128,6 +133,8 @@
                   <dd>includes devices that match the targets later</dd>{/if}
                 {#if spec.timeout}<dt>Timeout</dt>
                   <dd>{spec.timeout}</dd>{/if}
+                {#if spec.expires}<dt>Expires after</dt>
+                  <dd>{spec.expires}</dd>{/if}
               </dl>
               {#if configuration.value && given && active && active !== given.version}
                 <Diff

@@ -14,7 +14,7 @@
   function tone(number: number): Tone {
     if (number > status.stage || status.state.startsWith('roll')) return 'idle';
     if (number < status.stage) return 'ok';
-    if (status.state === 'running') return 'info';
+    if (status.state === 'running') return hasFailures ? 'warn' : 'info';
     return hasFailures ? (isStoppedByGate ? 'bad' : 'warn') : 'ok';
   }
 

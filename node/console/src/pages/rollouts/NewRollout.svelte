@@ -8,7 +8,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   import DocumentEditor from '$lib/forms/DocumentEditor.svelte';
   import { load } from '$lib/load.svelte';
   import AffectedDevices from '$lib/parts/AffectedDevices.svelte';
-  import { artifactTargets, rolloutName, type ArtifactSpec } from '$lib/rollouts';
+  import { artifactTargets, defaultTimeout, firmwareAction, rolloutName, type ArtifactSpec } from '$lib/rollouts';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
   import { confirmation, dryRun } from '$lib/dry-run';
@@ -37,7 +37,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
 
   let what = $state<keyof typeof ACTIONS>(router.param('artifact') ? 'firmware' : 'configuration');
   let artifact = $state(router.param('artifact'));
-  let trustsStatus = $state(false);
+  const options = $state({ origin: '', component: '', trustsStatus: false, supersedes: false });
   /** Unset until the user chooses targets. */
   let typedQuery = $state(router.param('q') || undefined);
   let configuration = $state(router.param('configuration'));
@@ -45,7 +45,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   let command = $state('');
   let content = $state.raw<object>({});
   let contentError = $state.raw<Error>();
-  let timeout = $state('10m');
+  let typedTimeout = $state<string>();
   let expires = $state('24h');
   let called = $state('');
   let draft = $state(false);
@@ -56,6 +56,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   const chosen = $derived(configurations.value?.find((one) => one.name === configuration));
   const image = $derived(what === 'firmware' ? artifacts.value?.find((one) => one.name === artifact)?.spec : undefined);
   const query = $derived(typedQuery ?? artifactTargets(image));
+  const timeout = $derived(typedTimeout ?? defaultTimeout(what));
   const suggested = $derived(
     rolloutName(what === 'configuration' && version ? `${configuration}-${version}` : what, opened),
   );
@@ -72,7 +73,7 @@ The form for a typical rollout. For schedules, rates and other gates, users save
       case 'job':
         return contentError ? undefined : { document: content };
       case 'firmware':
-        return artifact ? { artifact, trust_status: trustsStatus || undefined } : undefined;
+        return artifact ? firmwareAction(artifact, options) : undefined;
       case 'renew_certificate':
         return {};
     }
@@ -145,14 +146,26 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   {#if image?.device_types?.length}
     <p class="muted">
       Version <bdi>{image.version}</bdi>, only for <bdi>{image.device_types.join(', ')}</bdi>. The rollout skips other
-      types, and devices that already run this version.
+      types{options.component.trim() ? '' : ', and devices that already run this version'}.
     </p>
   {:else if image}
     <p class="notice warn">This artifact names no device types. Target only devices that can run it.</p>
   {/if}
   {#if what === 'firmware'}
+    <div class="fields">
+      <Field label="Download origin" hint="The address of the HTTPS API. Without it, devices download over MQTT.">
+        <input bind:value={options.origin} placeholder="Example: https://fleet.example.com:8444" spellcheck="false" />
+      </Field>
+      <Field label="Component" hint="Only for an image that is not the device's main firmware.">
+        <input bind:value={options.component} placeholder="Example: modem" spellcheck="false" />
+      </Field>
+    </div>
     <label class="row">
-      <input type="checkbox" bind:checked={trustsStatus} /> Accept a success without a version, for agents that report none
+      <input type="checkbox" bind:checked={options.supersedes} /> Replace older updates that a device has not started
+    </label>
+    <label class="row">
+      <input type="checkbox" bind:checked={options.trustsStatus} /> Accept a success without a version, for agents that report
+      none
     </label>
   {/if}
   {#if what === 'shadow' || what === 'job'}
@@ -171,7 +184,9 @@ The form for a typical rollout. For schedules, rates and other gates, users save
   <StageForm bind:rows />
   <div class="fields">
     <Field label="Name"><input bind:value={called} placeholder="Default: {suggested}" spellcheck="false" /></Field>
-    <Field label="Timeout per device"><input bind:value={timeout} placeholder="Default: none" /></Field>
+    <Field label="Timeout per device">
+      <input bind:value={() => timeout, (typed) => (typedTimeout = typed)} placeholder="Default: none" />
+    </Field>
     <Field label="Expires after" hint="How long to wait for an offline device.">
       <input bind:value={expires} placeholder="Default: {what === 'command' ? '24h' : 'never'}" />
     </Field>
