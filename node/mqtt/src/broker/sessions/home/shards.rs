@@ -199,3 +199,33 @@ impl Sessions {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{pin::pin, time::Duration};
+
+    use futures_util::FutureExt as _;
+    use tokio::{sync::oneshot, time::timeout};
+
+    use super::DurableSessions;
+
+    #[tokio::test]
+    async fn a_third_scan_waits_until_one_of_two_ends() {
+        let sessions = DurableSessions::new(3);
+        let (_end_first, first_end) = oneshot::channel::<()>();
+        let (end_second, second_end) = oneshot::channel::<()>();
+        let mut first = pin!(sessions.scan(move || first_end.blocking_recv()));
+        let mut second = pin!(sessions.scan(move || second_end.blocking_recv()));
+        assert_eq!(first.as_mut().now_or_never(), None);
+        assert_eq!(second.as_mut().now_or_never(), None);
+
+        let mut third = pin!(sessions.scan(|| 3));
+        timeout(Duration::from_millis(100), third.as_mut())
+            .await
+            .expect_err("two scans are running");
+
+        end_second.send(()).unwrap();
+        assert_eq!(second.await, Some(Ok(())));
+        assert_eq!(third.await, Some(3));
+    }
+}
