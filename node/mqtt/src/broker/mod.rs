@@ -26,6 +26,7 @@ mod config;
 mod connections;
 mod delivery;
 pub mod diagnostics;
+mod downgraded;
 mod executions;
 pub mod extensions;
 mod fleet;

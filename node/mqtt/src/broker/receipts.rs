@@ -101,7 +101,7 @@ struct Usage {
 
 struct Entry {
     session_count: usize,
-    /// Empty until the commit.
+    /// Empty until the commit, and for a loaded receipt.
     committed: Vec<u64>,
 }
 
@@ -110,6 +110,9 @@ struct ShardReceipts {
     /// The term in which the shard was loaded.
     term: Term,
     entries: BTreeMap<Key, Entry>,
+    /// The sessions of the loaded receipts. They outlive their slots, because new messages can reach
+    /// this owner before the requests to the former owner time out.
+    inherited: BTreeMap<Key, Vec<u64>>,
     /// Entries for a single session, as in a shared subscription, that are not known to be committed.
     unconfirmed: BTreeMap<Key, u64>,
     sources: BTreeMap<Source, Usage>,
@@ -127,8 +130,9 @@ impl ShardReceipts {
         stored.sort_unstable_by_key(ReceiptRow::key);
         for row in stored {
             receipts.insert(&row);
-            receipts.confirm(row);
+            receipts.inherited.insert(row.key(), row.receipt.sessions);
         }
+        receipts.unconfirmed.clear();
         receipts
     }
 
@@ -206,9 +210,13 @@ impl Receipts {
         let Some(receipts) = self.lock(shard) else {
             return BTreeSet::new();
         };
-        let entries = receipts.entries.range((origin, 0)..=(origin, u16::MAX));
-        entries
+        let keys = (origin, 0)..=(origin, u16::MAX);
+        let inherited = receipts.inherited.range(keys.clone());
+        receipts
+            .entries
+            .range(keys)
             .flat_map(|(_, entry)| &entry.committed)
+            .chain(inherited.flat_map(|(_, sessions)| sessions))
             .copied()
             .collect()
     }
@@ -377,5 +385,24 @@ mod tests {
         let writes = propose(&receipts, origin(1, 2), 1, Ok(()));
         assert_eq!(writes[0], Write::delete(Table::Queue, rows::receipt_key(0)));
         assert_eq!(receipts.sessions(SHARD, origin(1, 1)).len(), 20_000);
+    }
+
+    #[test]
+    fn new_messages_do_not_evict_the_receipts_of_the_former_owner() {
+        let receipts = Receipts::new(1);
+        let receipt = DeliveryReceipt {
+            origin: origin(1, 0),
+            is_split: false,
+            sessions: vec![7],
+        };
+        receipts.load(
+            SHARD,
+            Term::default(),
+            vec![ReceiptRow { slot: 0, receipt }],
+        );
+        for count in 1..5_000 {
+            propose(&receipts, origin(1, count), 1, Ok(()));
+        }
+        assert_eq!(receipts.sessions(SHARD, origin(1, 0)), BTreeSet::from([7]));
     }
 }

@@ -158,6 +158,17 @@ pub enum OwnTopicScope {
     Here,
     /// Like `Everywhere`, for a configured device topic. Since release 0.4.
     Relay(Arc<Relay>),
+    /// Like `Here`, for a message that the device's owner forwards. Since release 0.4.
+    Relayed(Arc<RelayId>),
+}
+
+/// Identifies a forwarded message across the owners of the device's shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayId {
+    pub shard: ShardId,
+    /// The publisher's node, which assigned `id`.
+    pub source: NodeId,
+    pub id: MessageId,
 }
 
 /// A request to a client's owner to forward a message to the client's gateway.

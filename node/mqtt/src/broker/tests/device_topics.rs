@@ -1,6 +1,11 @@
 //! Configured device topics, which are routed through their client's owner.
 
-use umbel_core::{cluster::Release, ids::NodeId, message::Qos, topic::DeviceTopics};
+use umbel_core::{
+    cluster::Release,
+    ids::{NodeId, ShardId},
+    message::Qos,
+    topic::DeviceTopics,
+};
 
 use super::{
     fixture::{Client, V5, connect_as},
@@ -141,4 +146,31 @@ async fn subscriptions_from_before_the_upgrade_keep_their_own_routes() {
     }
     net.converged().await;
     assert_eq!(net.broker(2).routes_len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_owner_does_not_repeat_a_relay_to_a_clean_session() {
+    for prefix in ["devices", "umbel/devices"] {
+        for (gateway, next_owner) in [(1, 2), (1, 3), (3, 2), (3, 3)] {
+            let net = TestCluster::with_each(3, |_| config_with(DEVICES)).await;
+            let name = net.name_at(1, "lamp");
+            let topic = format!("{prefix}/{name}/orders");
+            let mut lamp = clean_subscriber(&net, gateway, &name, &topic).await;
+            net.converged().await;
+
+            net.lose_responses(2, 1);
+            let published = net
+                .broker(2)
+                .publish_external(message(&topic, "on", Qos::AtLeastOnce));
+            let (result, ()) = tokio::join!(published, async {
+                sleep_briefly().await;
+                assert_eq!(lamp.payloads(), ["on"]);
+                net.move_shard(ShardId::for_key(&name, SHARDS), next_owner);
+                net.heal(1, 2);
+            });
+            assert_eq!(result, Ok(()));
+            sleep_briefly().await;
+            assert!(lamp.payloads().is_empty(), "{topic} at node {gateway}");
+        }
+    }
 }

@@ -334,3 +334,50 @@ async fn only_a_committed_deletion_supersedes_a_retained_write_on_a_standalone_n
     write("offline", 100, Attempt::Retry).0.await.unwrap();
     assert_eq!(store.totals(), (0, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unconfirmed_offer_waits_for_a_slow_failover() {
+    let net = TestCluster::new(3).await;
+    let mut first = connect_readers(&net, 1, "$share/g/orders").await;
+    let mut writer = net.connect(2, connect_as("writer", V3)).await;
+    net.lose_responses(2, 1);
+    writer.publish("orders", "1", Qos::AtLeastOnce);
+    expect_only(&["1"], &mut first).await;
+
+    let mut second = net.connect(3, connect_as("second", V5)).await;
+    subscribe(&mut second, "$share/g/orders", Qos::AtLeastOnce).await;
+    retry_for(10, &mut writer).await;
+    net.move_shard(SHARD, 3);
+    net.heal(1, 2);
+    expect_acks(1, &mut writer).await;
+    assert!(second.payloads().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_owner_does_not_repeat_a_message_for_a_qos_0_subscription() {
+    for gateway in [1, 3] {
+        let net = TestCluster::new(3).await;
+        let name = net.name_at(1, "reader");
+        let mut reader = net.connect(gateway, durable(&name)).await;
+        subscribe(&mut reader, "orders", Qos::AtMostOnce).await;
+        net.converged().await;
+        let mut writer = net.connect(2, connect_as("writer", V3)).await;
+        net.lose_responses(2, 1);
+        writer.publish("orders", "1", Qos::AtLeastOnce);
+        sleep_briefly().await;
+        assert_eq!(reader.payloads(), ["1"]);
+
+        // The retry must arrive after the reader has attached to the new owner.
+        net.set_link_full(2, 3, true);
+        net.move_shard(ShardId::for_key(&name, SHARDS), 3);
+        net.heal(1, 2);
+        retry_for(1, &mut writer).await;
+        net.set_link_full(2, 3, false);
+        expect_acks(1, &mut writer).await;
+
+        writer.publish("orders", "2", Qos::AtLeastOnce);
+        expect_acks(1, &mut writer).await;
+        sleep_briefly().await;
+        assert_eq!(reader.payloads(), ["2"]);
+    }
+}

@@ -414,3 +414,16 @@ fn a_retried_retained_write_has_a_stable_format() {
     };
     assert_eq!(hex_of(&request), format!("0a{}0107", hex_of(&message())));
 }
+
+#[test]
+fn a_relay_id_keeps_its_encoding() {
+    let relay = routes::RelayId {
+        shard: ShardId(3),
+        source: NodeId(1),
+        id: ID,
+    };
+    assert_eq!(
+        hex_of(&OwnTopicScope::Relayed(relay.into())),
+        "04030102fb2c01"
+    );
+}

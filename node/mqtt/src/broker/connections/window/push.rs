@@ -51,8 +51,13 @@ impl Connections {
         let outbound = state.outbound();
         outbound.set_sent(sent);
         let mut dropped = 0;
-        for item in items {
-            dropped += outbound.accept_pushed(Delivery::from(item), &self.common.bounds);
+        for delivery in items.into_iter().map(Delivery::from) {
+            if self
+                .common
+                .record_push(&speaker.client, speaker.epoch, generation, &delivery)
+            {
+                dropped += outbound.accept_pushed(delivery, &self.common.bounds);
+            }
         }
         outbound.report_evicted(&speaker.client, &self.common.resends);
         state.wake();

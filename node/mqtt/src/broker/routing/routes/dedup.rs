@@ -28,9 +28,15 @@ struct DedupWindow {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::broker) struct RecentDeliveries(Mutex<BTreeMap<Dest, DedupWindow>>);
+pub(in crate::broker) struct RecentDeliveries<const MAX: usize = ENTRIES_PER_DEST_MAX>(
+    Mutex<BTreeMap<Dest, DedupWindow>>,
+);
 
-impl RecentDeliveries {
+/// The messages that owners have forwarded to this gateway. Each shard has its own window, so that the
+/// traffic of other shards evicts nothing during a failover.
+pub(super) type RecentRelays = RecentDeliveries<1_024>;
+
+impl<const MAX: usize> RecentDeliveries<MAX> {
     /// Returns the outcome of an earlier delivery, or `None` if there was none or it failed.
     pub(in crate::broker) fn outcome(&self, dest: Dest, name: &DedupKey) -> Option<Pending> {
         let shards = self.0.lock();
@@ -57,19 +63,21 @@ impl RecentDeliveries {
         }
     }
 
-    /// Records the outcome of a delivery.
-    pub(in crate::broker) fn remember(&self, dest: Dest, name: DedupKey, outcome: Pending) {
+    /// Records the outcome of a delivery. Returns whether it is the first.
+    pub(in crate::broker) fn remember(&self, dest: Dest, name: DedupKey, outcome: Pending) -> bool {
         let mut shards = self.0.lock();
         let shard = shards.entry(dest).or_default();
-        if shard.outcomes.insert(name, outcome).is_none() {
+        let is_first = shard.outcomes.insert(name, outcome).is_none();
+        if is_first {
             shard.order.entry(name.0).or_default().push_back(name);
         }
-        if shard.outcomes.len() > ENTRIES_PER_DEST_MAX
+        if shard.outcomes.len() > MAX
             && let Some(longest) = shard.order.values_mut().max_by_key(|keys| keys.len())
             && let Some(oldest) = longest.pop_front()
         {
             shard.outcomes.remove(&oldest);
         }
+        is_first
     }
 
     /// Drops the entries of a destination that left this node.
@@ -86,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_busy_sender_does_not_evict_the_ids_of_a_silent_one() {
-        let recent = RecentDeliveries::default();
+        let recent: RecentDeliveries = RecentDeliveries::default();
         let dest = Dest::Node(NodeId(3));
         let key = |node, count| {
             (

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use umbel_core::{
+    cluster::Release,
     ids::{ClientId, NodeId, ShardId},
     message::{Message, Qos},
     topic::{DeviceTopics, Filter, device_scope},
@@ -18,7 +19,7 @@ use crate::broker::{
     metrics::{self, DropReason, Forwarded},
     peers::{
         PeerNotification,
-        routes::{self as words, Dest, OwnTopicScope, Relay},
+        routes::{self as words, Dest, OwnTopicScope, Relay, RelayId},
     },
     retry::RetryPolicy,
     routing::{
@@ -73,6 +74,25 @@ impl DeliveryPlan {
     fn defer(&mut self, shard: ShardId, pieces: Recipients) {
         *self.held_up.entry(shard).or_default() |= pieces;
     }
+
+    /// Returns a relay without the gateways that this node serves, if the device's shard has left this
+    /// node since the plan was made.
+    fn relay_after_move(&self, me: NodeId, topic: &str) -> Option<Relay> {
+        if !self.own_durable || !self.held_up.values().any(|recipients| recipients.own) {
+            return None;
+        }
+        let served = self
+            .parts
+            .iter()
+            .filter(|(_, part)| part.own == OwnTopicScope::Here);
+        Some(Relay {
+            client: device_of(topic, self.relay.as_deref())?,
+            except: served
+                .map(|(node, _)| *node)
+                .chain(self.own_clean.then_some(me))
+                .collect(),
+        })
+    }
 }
 
 impl Routing {
@@ -123,11 +143,8 @@ impl Routing {
             };
         }
         let letter = Envelope {
-            id: self.routes.next_message_id(policy),
-            message: Arc::new(message),
-            policy,
-            lender: None,
             relay: plan.relay.clone(),
+            ..self.new_envelope(&Arc::new(message), policy)
         };
         let is_matched = !receivers.is_empty();
         let own = own_session_shard(&letter.message, &receivers);
@@ -142,7 +159,7 @@ impl Routing {
         let topic = &letter.message.topic;
         self.reroute_lost_shards(topic, &seen, (&mut plan, &mut shared));
         if let Some(node) = plan.second_request {
-            queued = queued.and(self.forward_to_gateway(node, &letter.message, policy));
+            queued = queued.and(self.forward_to_gateway(node, &letter, None));
         }
         // Remote deliveries report their own matches, and outcomes that are already known do not
         // wait for them.
@@ -321,7 +338,7 @@ impl Routing {
     /// Sends each node its part. Everything is enqueued before this returns.
     fn send(
         self: &Arc<Self>,
-        letter: Envelope,
+        mut letter: Envelope,
         mut plan: DeliveryPlan,
         mut kept: LocalCommits,
         is_matched: bool,
@@ -345,6 +362,11 @@ impl Routing {
         } else {
             Outcome::NoMatch
         });
+        if let Some(relay) = plan.relay_after_move(self.routes.me, &letter.message.topic)
+            && self.common.nodes.oldest_release() >= Release::V0_4
+        {
+            letter.relay = Some(Arc::new(relay));
+        }
         for (shard, pieces) in plan.held_up {
             known = known.and(self.wait_for_owner(shard, pieces, &letter));
         }
@@ -384,15 +406,13 @@ impl Routing {
     pub(super) fn forward_to_gateway(
         self: &Arc<Self>,
         node: NodeId,
-        message: &Arc<Message>,
-        policy: RetryPolicy,
+        original: &Envelope,
+        relay_id: Option<RelayId>,
     ) -> Pending {
+        let relay_id = relay_id.filter(|_| self.common.nodes.oldest_release() >= Release::V0_4);
         let letter = Envelope {
-            id: self.routes.next_message_id(policy),
-            message: Arc::clone(message),
-            policy,
-            lender: None,
-            relay: None,
+            relay_id: relay_id.map(Arc::new),
+            ..self.new_envelope(&original.message, original.policy)
         };
         let part = NodeRecipients {
             own: OwnTopicScope::Here,
@@ -438,4 +458,25 @@ fn own_session_shard(message: &Message, receivers: &[Receiver]) -> Option<ShardI
     let own = receivers.iter().map(|receiver| &receiver.mailbox);
     let mut own = own.filter(|mailbox| mailbox.is_durable() && *mailbox.client() == device);
     own.next().map(|home| home.shard())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_next_owner_skips_the_gateway_that_the_former_owner_serves() {
+        let topic = "umbel/devices/lamp/orders";
+        let mut plan = DeliveryPlan {
+            own_durable: true,
+            ..DeliveryPlan::default()
+        };
+        plan.part(NodeId(2)).own = OwnTopicScope::Here;
+        plan.part(NodeId(3)).clean = true;
+        assert_eq!(plan.relay_after_move(NodeId(1), topic), None);
+
+        plan.defer(ShardId(0), Recipients::OWN);
+        let relay = plan.relay_after_move(NodeId(1), topic).unwrap();
+        assert_eq!(relay.except, [NodeId(2)]);
+    }
 }

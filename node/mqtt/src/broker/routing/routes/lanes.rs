@@ -17,7 +17,7 @@ use umbel_storage::Boot;
 use super::{LoadedShards, forward::NodeRecipients};
 use crate::broker::{
     delivery::cost,
-    peers::routes::{Deliver, MessageId, OwnTopicScope, Relay},
+    peers::routes::{Deliver, MessageId, OwnTopicScope, Relay, RelayId},
     retry::RetryPolicy,
     ticket::{Completer, Outcome, Pending, Ticket},
 };
@@ -47,6 +47,8 @@ pub(in crate::broker) struct Envelope {
     pub(in crate::broker) lender: Option<NodeId>,
     /// Set if the topic is a configured device topic.
     pub(in crate::broker) relay: Option<Arc<Relay>>,
+    /// Set if this node forwards the message as the device's owner.
+    pub(in crate::broker) relay_id: Option<Arc<RelayId>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,9 +104,12 @@ impl Envelope {
             message: Arc::clone(&self.message),
             clean: part.clean,
             shards: part.shards.clone(),
-            own: match (&part.own, &self.relay) {
-                (OwnTopicScope::Everywhere, Some(relay)) => OwnTopicScope::Relay(Arc::clone(relay)),
-                (own, _) => own.clone(),
+            own: match (&part.own, &self.relay, &self.relay_id) {
+                (OwnTopicScope::Everywhere, Some(relay), _) => {
+                    OwnTopicScope::Relay(Arc::clone(relay))
+                },
+                (OwnTopicScope::Here, _, Some(id)) => OwnTopicScope::Relayed(Arc::clone(id)),
+                (own, ..) => own.clone(),
             },
             should_retry: self.policy.retries(),
         }

@@ -15,7 +15,7 @@ use super::{
     lanes::Envelope,
 };
 use crate::broker::{
-    peers::routes::{Deliver, DeliveryOutcome, Dest, OwnTopicScope, RouteResponse},
+    peers::routes::{Deliver, DeliveryOutcome, Dest, OwnTopicScope, RelayId, RouteResponse},
     receipts::Origin,
     resend::source_of,
     retry::RetryPolicy,
@@ -157,7 +157,8 @@ impl Routing {
         if let Some(shard) = place.shard {
             own = of(shard);
             if let Some(node) = place.gateway {
-                own = own.and(self.forward_to_gateway(node, &deliver.message, envelope.policy));
+                let id = is_named.then(|| relay_id(shard, &device));
+                own = own.and(self.forward_to_gateway(node, &envelope, id));
             }
             remember(shard, device, &own);
         }
@@ -193,12 +194,18 @@ impl Routing {
         if deliver.message.qos == Qos::AtMostOnce {
             return true;
         }
-        let (here, recent) = (Dest::Node(self.routes.me), &self.routes.recent);
-        let is_first = recent.outcome(here, &name).is_none();
-        if is_first {
-            recent.remember(here, name, Pending::Ready(Outcome::Done));
-        }
-        is_first
+        let here = Dest::Node(self.routes.me);
+        self.routes
+            .recent
+            .remember(here, name, Pending::Ready(Outcome::Done))
+    }
+
+    /// Returns whether no owner has forwarded the message to this gateway before.
+    fn is_first_relay(&self, relay: &RelayId) -> bool {
+        let key = (relay.source, relay.id, true);
+        self.routes
+            .relays
+            .remember(Dest::Shard(relay.shard), key, Pending::Ready(Outcome::Done))
     }
 
     /// Locates the topic's device. For a duplicate or an unserved shard, returns the outcome as the
@@ -214,6 +221,12 @@ impl Routing {
             OwnTopicScope::Here => {
                 return Ok(OwnTopicRoute {
                     is_here: self.is_first(deliver, *name),
+                    ..OwnTopicRoute::default()
+                });
+            },
+            OwnTopicScope::Relayed(id) => {
+                return Ok(OwnTopicRoute {
+                    is_here: self.is_first_relay(id),
                     ..OwnTopicRoute::default()
                 });
             },
@@ -236,7 +249,8 @@ impl Routing {
             .filter(|node| relay.is_none_or(|relay| !relay.except.contains(node)));
         Ok(OwnTopicRoute {
             shard: Some(shard),
-            is_here: node == Some(self.routes.me),
+            is_here: node == Some(self.routes.me)
+                && (!is_named || self.is_first_relay(&relay_id(shard, name))),
             gateway: node.filter(|node| *node != self.routes.me),
         })
     }
@@ -283,6 +297,10 @@ impl Routing {
     }
 }
 
+const fn relay_id(shard: ShardId, &(source, id, _): &DedupKey) -> RelayId {
+    RelayId { shard, source, id }
+}
+
 impl From<&Deliver> for Envelope {
     fn from(deliver: &Deliver) -> Self {
         Self {
@@ -291,6 +309,7 @@ impl From<&Deliver> for Envelope {
             policy: RetryPolicy::from_retry_flag(deliver.should_retry),
             lender: None,
             relay: None,
+            relay_id: None,
         }
     }
 }

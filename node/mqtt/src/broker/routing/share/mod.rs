@@ -171,6 +171,7 @@ impl Routing {
             policy,
             lender: None,
             relay: None,
+            relay_id: None,
         }
     }
 

@@ -28,7 +28,7 @@ use crate::broker::{
     ticket::{Outcome, Pending},
 };
 
-/// Time for which a QoS 2 offer with an unknown result is repeated. Outlasts a failover, and ends before a
+/// Time for which an offer with an unknown result is repeated. Outlasts a failover, and ends before a
 /// session stops retrying.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
@@ -90,7 +90,10 @@ impl Offer<'_> {
 
     /// Repeats an offer with an unknown result, so that no second member gets the message.
     async fn confirm(&self) -> OfferResult {
-        let timeout = if self.envelope.message.qos == Qos::ExactlyOnce {
+        // A shard's next owner can decide. For a silent gateway, QoS 1 prefers a duplicate to a delay.
+        let timeout = if matches!(self.dest, Dest::Shard(_))
+            || self.envelope.message.qos == Qos::ExactlyOnce
+        {
             CONFIRM_TIMEOUT
         } else {
             self.envelope.policy.owner_timeout().min(CONFIRM_TIMEOUT)

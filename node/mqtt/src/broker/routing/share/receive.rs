@@ -76,6 +76,7 @@ impl Routing {
             policy: RetryPolicy::from_retry_flag(pick.should_retry),
             lender: matches!(pick.dest, Dest::Node(_)).then_some(from),
             relay: None,
+            relay_id: None,
         };
         if let Dest::Shard(shard) = pick.dest
             && !self.is_served(&self.routes.loaded_shards(), shard)

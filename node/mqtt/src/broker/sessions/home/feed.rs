@@ -176,7 +176,12 @@ impl Sessions {
             while let Some(next) = self.next_permitted(home, state, gateway.window) {
                 let taker = there.outbound();
                 taker.set_sent(sent);
-                dropped += taker.accept_pushed(next, &self.common.bounds);
+                if self
+                    .common
+                    .record_push(home.client(), home.epoch(), gateway.generation, &next)
+                {
+                    dropped += taker.accept_pushed(next, &self.common.bounds);
+                }
                 taker.report_evicted(window.client(), &self.common.resends);
                 gateway.pushed += 1;
             }

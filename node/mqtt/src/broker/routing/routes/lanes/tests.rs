@@ -20,6 +20,7 @@ fn letter(count: u64, bytes: usize) -> Envelope {
         policy: RetryPolicy::Never,
         lender: None,
         relay: None,
+        relay_id: None,
     }
 }
 
