@@ -29,7 +29,16 @@ const DISK_FULL_MESSAGE: &str = "its disk is full, or rejects writes for the rea
                     free disk space, and it resumes automatically; meanwhile other nodes own its \
                     shards if they have room";
 
+/// Peers match this exact text, so do not change it.
+const PARTITION_MESSAGE: &str = "it is unready and disconnects its clients because of a partition";
+
 impl NodeReport {
+    pub(super) fn is_partitioned(&self) -> bool {
+        self.ailments
+            .iter()
+            .any(|ailment| ailment == PARTITION_MESSAGE)
+    }
+
     /// Returns `true` if the node's disk rejects writes.
     pub(super) fn is_full(&self) -> bool {
         self.ailments
@@ -60,8 +69,7 @@ pub(super) fn describe_cut_links(node: NodeId, links: &LinkStatus) -> Vec<String
             "its link to node {peer} is cut, although both nodes run: check firewalls and routes"
         )
     });
-    let partition = "it is unready and disconnects its clients because of a partition";
-    cuts.chain(links.partition.map(|_| partition.to_owned()))
+    cuts.chain(links.partition.map(|_| PARTITION_MESSAGE.to_owned()))
         .collect()
 }
 

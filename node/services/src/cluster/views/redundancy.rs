@@ -67,7 +67,8 @@ impl ClusterObservation {
             && !(is_voter && replica.role == Role::Learner.as_str())
     }
 
-    /// Explains why a node is not safe to stop. `None` if each group keeps a quorum without it.
+    /// Explains why a node is not safe to stop. `None` if each group keeps a quorum without it,
+    /// and clients keep a gateway.
     pub(super) fn stop_blocker(&self, quorums: &[Quorum], node: NodeId) -> Option<String> {
         let is_repairing = self
             .map
@@ -100,6 +101,11 @@ impl ClusterObservation {
             }
         }
         if groups.is_empty() {
+            if self.is_last_ready_gateway(node) {
+                return Some(format!(
+                    "node {node} is the only ready gateway, so no client could connect: first undrain, start or reconnect another gateway"
+                ));
+            }
             return self.leads_across_cut(node).then(|| {
                 format!("node {node} is drained, but leads in place of nodes with a cut link: restore the link that `umbel ctl node list` shows")
             });
@@ -124,6 +130,23 @@ impl ClusterObservation {
             "{} would have no quorum without node {node}: {advice}",
             describe_groups(&groups)
         ))
+    }
+
+    /// A cluster's only gateway does not count, because it could never be stopped.
+    fn is_last_ready_gateway(&self, node: NodeId) -> bool {
+        let gateways = || {
+            self.map
+                .members()
+                .filter(|(_, member)| member.profile.roles.gateway)
+        };
+        let ready = gateways().filter(|(id, member)| {
+            member.is_active()
+                && self
+                    .reports
+                    .get(id)
+                    .is_some_and(|report| !report.is_partitioned() && !report.is_full())
+        });
+        gateways().count() > 1 && ready.map(|(id, _)| id).eq([node])
     }
 
     /// Returns whether a drained node leads a group while a link is cut.

@@ -3,6 +3,7 @@
 use umbel_core::{
     cluster::{Addresses, Assignment, Node as Member, Profile, Roles},
     ids::Term,
+    placement::{LinkStatus, Partition},
     time::Timestamp,
 };
 use umbel_storage::nodes::Boot;
@@ -417,4 +418,24 @@ fn the_stop_advice_names_the_cut_link_that_hides_a_node() {
 
     let reason = observation.nodes()[0].stop_blocked.clone().unwrap();
     assert!(reason.contains("node 3 across their cut link"), "{reason}");
+}
+
+#[test]
+fn the_last_ready_gateway_is_not_safe_to_stop() {
+    let mut scene = Fixture::healthy();
+    scene.map.nodes.get_mut(&NodeId(1)).unwrap().state = Stage::Drained;
+    let mut observation = scene.world();
+    observation.cut_links.push((NodeId(2), NodeId(3)));
+    assert!(observation.nodes()[1].safe_to_stop);
+
+    let links = LinkStatus {
+        partition: Some(Partition::CutFrom(NodeId(2))),
+        ..LinkStatus::default()
+    };
+    observation.reports.get_mut(&NodeId(3)).unwrap().ailments =
+        report::describe_cut_links(NodeId(3), &links);
+    let nodes = observation.nodes();
+    let reason = nodes[1].stop_blocked.as_ref().unwrap();
+    assert!(reason.contains("the only ready gateway"), "{reason}");
+    assert!(nodes[2].safe_to_stop);
 }
