@@ -110,6 +110,7 @@ impl Health {
                 let mut all = warnings::certificate_warnings(SystemClock::start().wall());
                 all.extend(overload::warning(&shedder));
                 all.extend(warnings::mode_warning(&control_plane.map()));
+                all.extend(super::readiness::cut_link_warning(&control_plane.links()));
                 all
             }),
             metrics: Box::new(move || metrics.render()),

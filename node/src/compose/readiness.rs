@@ -43,6 +43,14 @@ pub(super) fn describe() {
     );
 }
 
+/// Describes a cut link that leaves this node ready.
+pub(super) fn cut_link_warning(links: &LinkStatus) -> Option<String> {
+    let [one, other] = links.cuts.first()?.ends();
+    links.partition.is_none().then(|| {
+        format!("the link between nodes {one} and {other} is cut: see `umbel ctl node list`")
+    })
+}
+
 /// This node's view of cluster health.
 pub(super) struct Readiness {
     pub(super) nodes: Arc<dyn Nodes>,
@@ -156,20 +164,17 @@ impl Readiness {
             detail: if ok {
                 "this node is not being drained".to_owned()
             } else {
-                "an operator drains this node: `umbel ctl undrain` cancels the drain".to_owned()
+                "an operator drains this node: `umbel ctl node undrain` cancels the drain"
+                    .to_owned()
             },
         }
     }
 
     fn check_links(&self) -> Check {
         let links = self.control_plane.links();
-        let detail = match (links.partition, links.cuts.first().map(|link| link.ends())) {
+        let detail = match (links.partition, cut_link_warning(&links)) {
             (Some(partition), _) => format!("{partition}: check firewalls and routes"),
-            (None, Some([one, other])) => {
-                format!(
-                    "the link between nodes {one} and {other} is cut: see `umbel ctl node list`"
-                )
-            },
+            (None, Some(warning)) => warning,
             (None, None) => "no link between running nodes is known to be cut".to_owned(),
         };
         Check {

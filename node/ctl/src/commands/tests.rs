@@ -233,6 +233,18 @@ async fn kick_reports_only_on_stderr() {
 }
 
 #[tokio::test]
+async fn a_passing_check_with_a_warning_is_degraded() {
+    let ready = r#"{"checks":[{"name":"links","ok":true,"detail":"cut"}],"warnings":["cut"]}"#;
+    let mut responses = vec![(200, ready)];
+    responses.extend([(403, "{}"); 6]);
+    let (url, _requests) = server(responses).await;
+
+    let shown = ctl(&url, &["status"]).await.expect("ready").out;
+    assert!(shown.contains("links  DEGRADED  cut"), "{shown}");
+    assert!(!shown.contains("warning: cut"), "{shown}");
+}
+
+#[tokio::test]
 async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
     let ready = r#"{"ready":true,"checks":[{"name":"storage","ok":true,"detail":"fine"}],"warnings":["a certificate ended"]}"#;
     let not = r#"{"ready":false,"checks":[{"name":"storage","ok":false,"detail":"full"}]}"#;

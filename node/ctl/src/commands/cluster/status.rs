@@ -178,10 +178,12 @@ fn backups(body: &Value) -> (&'static str, String) {
 fn table(body: &Value, style: Style) -> String {
     let ok = || Cell::new("ok").colored(Color::Good);
     let node = items(body, "checks").map(|check| {
-        let state = if check["ok"] == true {
-            ok()
-        } else {
+        let state = if check["ok"] != true {
             Cell::new("FAILS").colored(Color::Bad)
+        } else if items(body, "warnings").any(|warning| *warning == check["detail"]) {
+            Cell::new("DEGRADED").colored(Color::Warning)
+        } else {
+            ok()
         };
         vec![cell(check, "name"), state, cell(check, "detail")]
     });
@@ -199,7 +201,9 @@ fn table(body: &Value, style: Style) -> String {
         style.is_colored,
     );
     for warning in items(body, "warnings").filter_map(Value::as_str) {
-        shown.extend(["warning: ", warning, "\n"]);
+        if items(body, "checks").all(|check| check["detail"] != warning) {
+            shown.extend(["warning: ", warning, "\n"]);
+        }
     }
     shown
         + "\n"
