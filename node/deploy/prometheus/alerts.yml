@@ -21,7 +21,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: '{{ $value | humanizePercentage }} of the devices are offline'
-          action: 'look for a common site, region or network with `umbel ctl devices --state offline`'
+          action: 'look for a common site, region or network with `umbel ctl device list --state offline`'
       - alert: UmbelReconnectStorm
         expr: sum(rate(umbel_mqtt_opened_total[1m])) > 200 and sum(rate(umbel_mqtt_closed_total[1m])) > 100
         for: 2m
@@ -56,7 +56,7 @@ groups:
           action: >-
             {{ if eq $labels.certificate "server" }}renew it before clients fail to connect: `umbel ca server`, then `systemctl reload umbel`
             {{- else if eq $labels.certificate "authority" }}add a new CA to `tls.ca`, `systemctl reload umbel`, and reissue the device certificates before the old CA expires
-            {{- else if eq $labels.certificate "link" }}one node at a time: `umbel ctl drain`, `umbel ctl remove`, then join with an empty data folder, which issues a new certificate
+            {{- else if eq $labels.certificate "link" }}one node at a time: `umbel ctl node drain`, `umbel ctl node remove`, then join with an empty data folder, which issues a new certificate
             {{- else }}create a new cluster from a backup before it expires: `umbel backup`, `umbel restore`{{ end }}
       - alert: UmbelCertificateEnded
         expr: umbel_certificate_expiry_timestamp_seconds - time() < 0
@@ -66,7 +66,7 @@ groups:
           action: >-
             {{ if eq $labels.certificate "server" }}clients are refused: `umbel ca server`, then `systemctl reload umbel`
             {{- else if eq $labels.certificate "authority" }}the clients that it signed are refused: add a new CA to `tls.ca`, `systemctl reload umbel`, and reissue their certificates
-            {{- else if eq $labels.certificate "link" }}the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder
+            {{- else if eq $labels.certificate "link" }}the other nodes refuse this one: `umbel ctl node remove --force`, then join with an empty data folder
             {{- else }}the nodes refuse each other: restore the newest backup into a new cluster{{ end }}
       - alert: UmbelDeviceCertificatesExpire
         # Each node counts the certificates registered in its shards, so the sum covers the fleet. Devices that renew
@@ -76,14 +76,14 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: '{{ $value }} devices will be locked out within {{ $labels.within }}: their certificates expire'
-          action: 'list them with `umbel ctl certificates --status active --ends-within {{ $labels.within }}`, find out why they do not renew, and issue new certificates'
+          action: 'list them with `umbel ctl certificate list --status active --ends-within {{ $labels.within }}`, find out why they do not renew, and issue new certificates'
       - alert: UmbelMessagesDropped
         expr: sum by (reason) (rate(umbel_mqtt_messages_dropped_total{reason!="withdrawn"}[5m])) > 1
         for: 10m
         labels: { severity: ticket }
         annotations:
           summary: '{{ $value | humanize }} messages per second are dropped ({{ $labels.reason }})'
-          action: 'find the slow subscriber with `umbel ctl clients`, or raise its queue limit'
+          action: 'find the slow subscriber with `umbel ctl client list`, or raise its queue limit'
       - alert: UmbelDevicesQuarantined
         expr: sum(umbel_actors_quarantined) > 0
         labels: { severity: ticket }
@@ -109,28 +109,28 @@ groups:
         labels: { severity: page }
         annotations:
           summary: '{{ $value | humanizePercentage }} of the devices in {{ $labels.group }} are offline'
-          action: '`umbel ctl alerts` shows whether a gateway or the devices caused it, and lists examples'
+          action: '`umbel ctl alert list` shows whether a gateway or the devices caused it, and lists examples'
       - alert: UmbelAlertFiring
         expr: sum(umbel_alerts{state="firing", severity!="info"}) > 0
         for: 15m
         labels: { severity: ticket }
         annotations:
           summary: '{{ $value }} Umbel alerts are firing and not acknowledged'
-          action: 'see `umbel ctl alerts`'
+          action: 'see `umbel ctl alert list`'
       - alert: UmbelAlertsNotEvaluated
         expr: sum(umbel_alerts_evaluator) == 0
         for: 2m
         labels: { severity: page }
         annotations:
           summary: 'no node evaluates alert rules, so Umbel sends no notifications'
-          action: 'shard 0 needs an owner that can write: see `umbel ctl shards`'
+          action: 'shard 0 needs an owner that can write: see `umbel ctl shard list`'
       - alert: UmbelAlertRulesIncomplete
         expr: sum(umbel_alert_rules_incomplete) > 0
         for: 15m
         labels: { severity: ticket }
         annotations:
           summary: '{{ $value }} alert rules have incomplete data'
-          action: '`umbel ctl alerts` shows the rules and the reasons'
+          action: '`umbel ctl alert list` shows the rules and the reasons'
       - alert: UmbelChannelFails
         expr: sum(umbel_channels_failing) > 0
         for: 5m
@@ -192,14 +192,14 @@ groups:
         labels: { severity: page }
         annotations:
           summary: '{{ $value }} shards have no owner'
-          action: 'see `umbel ctl shards --trouble`: bring back the nodes that hold their replicas'
+          action: 'see `umbel ctl shard list --trouble`: bring back the nodes that hold their replicas'
       - alert: UmbelCatalogStale
         expr: umbel_cluster_catalog_stale > 0
         for: 1m
         labels: { severity: page }
         annotations:
           summary: '{{ $labels.instance }} cannot confirm that its catalog is current, and rejects connects, messages and API tokens'
-          action: 'see `umbel ctl nodes` on that node: restore its connection to a quorum of the cluster'
+          action: 'see `umbel ctl node list` on that node: restore its connection to a quorum of the cluster'
       - alert: UmbelLinkSaturated
         expr: sum by (instance, service) (rate(umbel_link_busy_total[5m])) > 1
         for: 5m
@@ -219,14 +219,14 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: '{{ $value }} shards have not finished moving'
-          action: 'see `umbel ctl shards --trouble`; check for a node with a full or slow disk, or an unfinished removal'
+          action: 'see `umbel ctl shard list --trouble`; check for a node with a full or slow disk, or an unfinished removal'
       - alert: UmbelClocksDiffer
         expr: max(abs(umbel_cluster_clock_offset_seconds)) > 1
         for: 1m
         labels: { severity: ticket }
         annotations:
           summary: 'the clocks of two nodes are {{ $value | humanizeDuration }} apart: times in shadows and logs are wrong, and certificates and logins are accepted too early or too long'
-          action: 'see `umbel ctl nodes` for the node with the wrong clock, and set the clock with chrony or NTP'
+          action: 'see `umbel ctl node list` for the node with the wrong clock, and set the clock with chrony or NTP'
       - alert: UmbelGossipForged
         expr: sum by (instance) (increase(umbel_gossip_refused_total{reason=~"forged|replayed|key|cluster"}[10m])) > 100
         labels: { severity: ticket }
@@ -245,7 +245,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: '{{ $value }} releases have run side by side for a day: an upgrade may be unfinished'
-          action: 'finish the upgrade: `umbel ctl nodes` shows the release of each node'
+          action: 'finish the upgrade: `umbel ctl node list` shows the release of each node'
 
   - name: umbel-storage
     rules:
@@ -334,14 +334,14 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: 'the sink {{ $labels.sink }} cannot reach its server: records wait in its spool'
-          action: '`umbel ctl get sinks` shows the last error'
+          action: '`umbel ctl sink list` shows the last error'
       - alert: UmbelSinkLags
         expr: max by (sink) (umbel_sink_lag_seconds) > 900 unless max by (sink) (umbel_sink_paused) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
           summary: 'the sink {{ $labels.sink }} is {{ $value | humanizeDuration }} behind'
-          action: '`umbel ctl get sinks` shows whether the sink is failing; if not, its destination cannot keep up with the fleet'
+          action: '`umbel ctl sink list` shows whether the sink is failing; if not, its destination cannot keep up with the fleet'
       - alert: UmbelSinkSpoolNearlyFull
         expr: max by (sink) (umbel_sink_spool_bytes / (umbel_sink_spool_limit_bytes > 0)) > 0.8
         for: 1m
@@ -377,7 +377,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: 'the site {{ $labels.site }} and the cloud have missed three exchanges'
-          action: '`umbel ctl sites` at the site shows the last error; the site keeps working on its own'
+          action: '`umbel ctl site-link list` at the site shows the last error; the site keeps working on its own'
       - alert: UmbelSiteBehind
         expr: >-
           max by (site) (umbel_site_lag_seconds) > 3600 + max by (site) (umbel_site_interval_seconds)
@@ -386,7 +386,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: 'changes have waited {{ $value | humanizeDuration }} for the link of the site {{ $labels.site }}'
-          action: '`umbel ctl sites` at the site and in the cloud shows the unsent changes and the last error'
+          action: '`umbel ctl site-link list` at the site and in the cloud shows the unsent changes and the last error'
 
   - name: umbel-history
     rules:

@@ -63,7 +63,7 @@ tests:
           - exp_labels: { severity: page }
             exp_annotations:
               summary: 20% of the devices are offline
-              action: 'look for a common site, region or network with `umbel ctl devices --state offline`'
+              action: 'look for a common site, region or network with `umbel ctl device list --state offline`'
 
   - name: neither a tiny fleet nor a failed node fires the fleet alert
     interval: 15s
@@ -127,7 +127,7 @@ tests:
           - exp_labels: { severity: page }
             exp_annotations:
               summary: 3 shards have no owner
-              action: 'see `umbel ctl shards --trouble`: bring back the nodes that hold their replicas'
+              action: 'see `umbel ctl shard list --trouble`: bring back the nodes that hold their replicas'
 
   - name: the clock of one node is behind
     interval: 15s
@@ -142,7 +142,7 @@ tests:
           - exp_labels: { severity: ticket }
             exp_annotations:
               summary: 'the clocks of two nodes are 30s apart: times in shadows and logs are wrong, and certificates and logins are accepted too early or too long'
-              action: 'see `umbel ctl nodes` for the node with the wrong clock, and set the clock with chrony or NTP'
+              action: 'see `umbel ctl node list` for the node with the wrong clock, and set the clock with chrony or NTP'
 
   - name: quarantined shards and a full disk
     interval: 15s
@@ -274,7 +274,7 @@ tests:
           - exp_labels: { severity: ticket, within: 30d }
             exp_annotations:
               summary: '5 devices will be locked out within 30d: their certificates expire'
-              action: 'list them with `umbel ctl certificates --status active --ends-within 30d`, find out why they do not renew, and issue new certificates'
+              action: 'list them with `umbel ctl certificate list --status active --ends-within 30d`, find out why they do not renew, and issue new certificates'
 
   - name: an unreachable sink fires one alert for all nodes, and a paused sink does not lag
     interval: 1m
@@ -309,7 +309,7 @@ tests:
           - exp_labels: { severity: ticket, sink: lake }
             exp_annotations:
               summary: 'the sink lake cannot reach its server: records wait in its spool'
-              action: '`umbel ctl get sinks` shows the last error'
+              action: '`umbel ctl sink list` shows the last error'
       - { alertname: UmbelSinkLags, eval_time: 4m, exp_alerts: [] }
       - alertname: UmbelSinkLags
         eval_time: 25m
@@ -317,7 +317,7 @@ tests:
           - exp_labels: { severity: ticket, sink: lake }
             exp_annotations:
               summary: 'the sink lake is 25m 0s behind'
-              action: '`umbel ctl get sinks` shows whether the sink is failing; if not, its destination cannot keep up with the fleet'
+              action: '`umbel ctl sink list` shows whether the sink is failing; if not, its destination cannot keep up with the fleet'
       - { alertname: UmbelSinkSpoolNearlyFull, eval_time: 4m, exp_alerts: [] }
       - alertname: UmbelSinkSpoolNearlyFull
         eval_time: 25m
@@ -359,7 +359,7 @@ tests:
           - exp_labels: { severity: page, group: north }
             exp_annotations:
               summary: '9% of the devices in north are offline'
-              action: '`umbel ctl alerts` shows whether a gateway or the devices caused it, and lists examples'
+              action: '`umbel ctl alert list` shows whether a gateway or the devices caused it, and lists examples'
       - { alertname: UmbelRegionOffline, eval_time: 10m, exp_alerts: [] }
       - { alertname: UmbelRegionOffline, eval_time: 12m, exp_alerts: [] }
 
@@ -380,7 +380,7 @@ tests:
           - exp_labels: { severity: page }
             exp_annotations:
               summary: 'no node evaluates alert rules, so Umbel sends no notifications'
-              action: 'shard 0 needs an owner that can write: see `umbel ctl shards`'
+              action: 'shard 0 needs an owner that can write: see `umbel ctl shard list`'
       - alertname: UmbelChannelFails
         eval_time: 11m
         exp_alerts:
@@ -392,12 +392,12 @@ tests:
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: ticket }
-            exp_annotations: { summary: '2 Umbel alerts are firing and not acknowledged', action: 'see `umbel ctl alerts`' }
+            exp_annotations: { summary: '2 Umbel alerts are firing and not acknowledged', action: 'see `umbel ctl alert list`' }
       - alertname: UmbelAlertRulesIncomplete
         eval_time: 16m
         exp_alerts:
           - exp_labels: { severity: ticket }
-            exp_annotations: { summary: '2 alert rules have incomplete data', action: '`umbel ctl alerts` shows the rules and the reasons' }
+            exp_annotations: { summary: '2 alert rules have incomplete data', action: '`umbel ctl alert list` shows the rules and the reasons' }
 
   - name: a certificate fires an alert a month before expiry, and again after expiry
     interval: 1m
@@ -413,7 +413,7 @@ tests:
           - exp_labels: { severity: ticket, job: umbel, instance: b, certificate: link, subject: two }
             exp_annotations:
               summary: 'b: the link certificate two expires in 1m 0s'
-              action: 'one node at a time: `umbel ctl drain`, `umbel ctl remove`, then join with an empty data folder, which issues a new certificate'
+              action: 'one node at a time: `umbel ctl node drain`, `umbel ctl node remove`, then join with an empty data folder, which issues a new certificate'
       - alertname: UmbelCertificateEnds
         eval_time: 20m
         exp_alerts:
@@ -428,7 +428,7 @@ tests:
           - exp_labels: { severity: page, job: umbel, instance: b, certificate: link, subject: two }
             exp_annotations:
               summary: 'b: the link certificate two has expired'
-              action: 'the other nodes refuse this one: `umbel ctl remove --force`, then join with an empty data folder'
+              action: 'the other nodes refuse this one: `umbel ctl node remove --force`, then join with an empty data folder'
 
   - name: files rejected for lack of space fire an alert
     interval: 1m
@@ -476,14 +476,14 @@ tests:
           - exp_labels: { severity: ticket, site: away }
             exp_annotations:
               summary: 'the site away and the cloud have missed three exchanges'
-              action: '`umbel ctl sites` at the site shows the last error; the site keeps working on its own'
+              action: '`umbel ctl site-link list` at the site shows the last error; the site keeps working on its own'
       - alertname: UmbelSiteBehind
         eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: ticket, site: slow }
             exp_annotations:
               summary: 'changes have waited 2h 0m 0s for the link of the site slow'
-              action: '`umbel ctl sites` at the site and in the cloud shows the unsent changes and the last error'
+              action: '`umbel ctl site-link list` at the site and in the cloud shows the unsent changes and the last error'
 
   - name: a stale catalog and a quota alert only if they last
     interval: 1m
@@ -499,7 +499,7 @@ tests:
           - exp_labels: { severity: page, job: umbel, instance: a }
             exp_annotations:
               summary: 'a cannot confirm that its catalog is current, and rejects connects, messages and API tokens'
-              action: 'see `umbel ctl nodes` on that node: restore its connection to a quorum of the cluster'
+              action: 'see `umbel ctl node list` on that node: restore its connection to a quorum of the cluster'
       - { alertname: UmbelQuotaExceeded, eval_time: 5m, exp_alerts: [] }
       - alertname: UmbelQuotaExceeded
         eval_time: 17m

@@ -57,7 +57,9 @@ impl MessageText {
         let rest = match notification.alerts.len() - paragraphs.len() {
             _ if paragraphs.is_empty() => Some(title.clone()),
             0 => None,
-            more => Some(format!("and {more} more: `umbel ctl alerts` lists them")),
+            more => Some(format!(
+                "and {more} more: `umbel ctl alert list` lists them"
+            )),
         };
         paragraphs.extend(rest.map(|headline| Paragraph {
             headline,
@@ -112,7 +114,7 @@ impl Paragraph {
             until.unwrap_or_default(),
         ));
         if console.is_none() && alert.is_open() {
-            lines.push(format!("To acknowledge: umbel ctl alerts ack {id}"));
+            lines.push(format!("To acknowledge: umbel ctl alert ack {id}"));
         }
         Self {
             headline: alert.headline(event),

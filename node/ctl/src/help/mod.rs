@@ -188,3 +188,19 @@ fn heading(command: &Command, topic: &str) -> String {
     let style = command.get_styles().get_header();
     format!("\n {style}{}{style:#}", topic.to_uppercase())
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_prometheus_alerts_name_no_replaced_command() {
+        let alerts = include_str!("../../../deploy/prometheus/alerts.yml");
+        for (old, new) in super::REPLACED {
+            for end in [' ', '`'] {
+                assert!(
+                    !alerts.contains(&format!("umbel ctl {old}{end}")),
+                    "use `{new}`"
+                );
+            }
+        }
+    }
+}

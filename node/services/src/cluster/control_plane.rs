@@ -124,12 +124,12 @@ impl CommandContext {
                     ..
                 }),
             ) => OperatorError::Conflict(format!(
-                "{error}: run `umbel ctl drain {node} --wait` first; remove a lost node with --force"
+                "{error}: run `umbel ctl node drain {node} --wait` first; remove a lost node with --force"
             )),
             (Self::Remove(node), MetaError::Rejected(ClusterCommandError::Needed { .. })) => {
                 OperatorError::Conflict(format!(
                     "{error}. Wait until `umbel ctl shard list --trouble` shows none; a node that \
-                     runs leaves by `umbel ctl drain {node} --wait` and `umbel ctl remove {node} --wait`"
+                     runs leaves by `umbel ctl node drain {node} --wait` and `umbel ctl node remove {node} --wait`"
                 ))
             },
             (Self::Prefer(shard, node), MetaError::Rejected(ClusterCommandError::Invalid { .. })) => {

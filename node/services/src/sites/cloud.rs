@@ -25,7 +25,7 @@ const UNKNOWN_SITE: LinkError = LinkError::Unauthenticated(
     "the cloud does not know this site: it was unlinked, or another joined under its name; join with a new token",
 );
 const INVALID_TOKEN: LinkError = LinkError::Unauthenticated(
-    "the token is used, has expired, or was replaced by a newer one: `umbel ctl sites token` in the cloud creates another",
+    "the token is used, has expired, or was replaced by a newer one: `umbel ctl site-link token` in the cloud creates another",
 );
 
 impl SiteService {

@@ -68,7 +68,7 @@ impl SiteService {
         for (other, link) in self.site_store()?.links(None).await?.0 {
             if link.side() == SyncSide::Site && (end == SyncSide::Cloud || other != site) {
                 return conflict(format!(
-                    "this cluster is the site `{other}` of a cloud: `umbel ctl sites unlink {other}` ends that"
+                    "this cluster is the site `{other}` of a cloud: `umbel ctl site-link delete {other}` ends that"
                 ));
             } else if link.side() != end {
                 return conflict(format!(

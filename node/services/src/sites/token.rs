@@ -39,7 +39,7 @@ impl Token {
             .split_whitespace()
             .collect();
         let digits = text.strip_prefix(PREFIX).ok_or_else(|| {
-            wrong("the token of a site begins with `umbel_site_`: `umbel ctl sites token NAME --cloud URL` in the cloud makes one")
+            wrong("the token of a site begins with `umbel_site_`: `umbel ctl site-link token NAME --cloud URL` in the cloud makes one")
         })?;
         let json = BASE64.decode(digits).ok();
         let token = json.and_then(|json| serde_json::from_slice::<Self>(&json).ok());
