@@ -237,7 +237,8 @@ fn five_nodes_are_repaired_after_two_are_lost() {
     eventually("the dry run names a shard", || {
         node.umbel(&[&repair[..], &["--dry-run"]].concat())
             .out
-            .contains("the last writes")
+            .lines()
+            .any(|line| line.contains("the last writes") && !line.contains("unknown"))
             .then_some(())
     });
     assert_eq!(node.get("/api/v1/cluster").unwrap()["nodes"], 5);

@@ -1,16 +1,24 @@
 //! Redundancy of shards: the replica count, and the repair after a permanent loss of quorum.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     cluster::{Command, Loss, Release, SkipReason},
-    ids::NodeId,
+    ids::{NodeId, ShardId},
+    time::Timestamp,
 };
+use umbel_storage::{Ledger, ReadError, Table, spawn_blocking, versions};
 use utoipa::ToSchema;
 
-use super::{ClusterService, OperatorError};
+use super::{ClusterService, OperatorError, rpc::NodeRpc};
+use crate::time::Moment;
+
+/// Time for which a dry run searches the surviving replicas for their last changes.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
+const SCAN_PAGE_SIZE: usize = 256;
 
 /// The effect of a repair.
 #[derive(Debug, Serialize, ToSchema)]
@@ -64,6 +72,8 @@ pub struct RepairedShard {
     pub source: Option<u64>,
     /// The data that may be lost.
     pub loss: RepairLoss,
+    /// The last change of a shadow or of presence in the surviving replica. Only a dry run reads it. Null if unknown.
+    pub last_change_at: Option<Moment>,
 }
 
 /// The data that a rebuilt shard may lose.
@@ -76,6 +86,36 @@ pub enum RepairLoss {
     Unknown,
     /// Everything. The shard starts empty.
     All,
+}
+
+/// Reads the time of the last change in the receiver's replica of a shard.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetLastChange(pub(crate) ShardId);
+
+impl NodeRpc for GetLastChange {
+    type Reply = Option<Timestamp>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let shards = Arc::clone(&cluster.0.shards);
+        let scan = spawn_blocking(move || last_change(&*shards, self.0)).await;
+        scan.map_err(|panic| panic.to_string())?
+            .map_err(|error| error.to_string())
+    }
+}
+
+/// Scans the rows, because Raft entries have no time.
+fn last_change(ledger: &dyn Ledger, shard: ShardId) -> Result<Option<Timestamp>, ReadError> {
+    let mut latest = Timestamp::default();
+    for table in [Table::Shadow, Table::Device] {
+        let mut page = ledger.scan(shard, table, &[], None, SCAN_PAGE_SIZE)?;
+        while let Some((last, _)) = page.last() {
+            for (key, row) in &page {
+                latest = latest.max(versions::changed_at(table, key, row).unwrap_or_default());
+            }
+            page = ledger.scan(shard, table, &[], Some(last), SCAN_PAGE_SIZE)?;
+        }
+    }
+    Ok((latest > Timestamp::default()).then_some(latest))
 }
 
 impl ClusterService {
@@ -96,8 +136,9 @@ impl ClusterService {
                     Loss::Unknown => RepairLoss::Unknown,
                     Loss::All => RepairLoss::All,
                 },
+                last_change_at: None,
             });
-            let report = RepairReport {
+            let mut report = RepairReport {
                 lost_nodes: plan.lost.iter().map(|node| node.0).collect(),
                 shards: shards.collect(),
                 skipped: plan
@@ -107,7 +148,9 @@ impl ClusterService {
                     .collect(),
             };
 
-            if !is_dry_run {
+            if is_dry_run {
+                self.add_last_changes(&mut report.shards).await;
+            } else {
                 self.0
                     .control_plane
                     .command(Command::Repair(Box::new(plan)))
@@ -116,6 +159,20 @@ impl ClusterService {
             }
             Ok(report)
         })
+    }
+
+    async fn add_last_changes(&self, shards: &mut [RepairedShard]) {
+        let deadline = Instant::now() + SCAN_TIMEOUT;
+        for shard in shards {
+            let Some(source) = shard.source.map(NodeId) else {
+                continue;
+            };
+            let request = self.call(source, GetLastChange(ShardId(shard.id)), SCAN_TIMEOUT);
+            let Ok(response) = timeout_at(deadline, request).await else {
+                return;
+            };
+            shard.last_change_at = response.ok().flatten().map(Moment);
+        }
     }
 
     /// Returns the number of repairs. Each may have undone changes that a client has seen.
@@ -160,5 +217,39 @@ impl ClusterService {
             return Some(0);
         }
         self.observe_cluster().await.missing_replicas(is_new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::shadow::StoredShadow;
+    use umbel_storage::{Write, memory::MemoryLedger, record::encode_shadow};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_change_is_the_latest_of_all_pages() {
+        let ledger = MemoryLedger::new(1);
+        let shard = ShardId(0);
+        assert_eq!(last_change(&ledger, shard).unwrap(), None);
+
+        let mut writes = vec![versions::raise_floor(None, 1).unwrap()];
+        for number in 0..600_u64 {
+            let shadow = StoredShadow {
+                updated_at: Timestamp::from_millis(number % 400),
+                ..StoredShadow::default()
+            };
+            writes.push(Write::put(
+                Table::Shadow,
+                number.to_be_bytes(),
+                encode_shadow(&shadow).unwrap(),
+            ));
+        }
+        let term = ledger.term(shard).unwrap();
+        ledger.propose(shard, term, writes).await.unwrap();
+        assert_eq!(
+            last_change(&ledger, shard).unwrap(),
+            Some(Timestamp::from_millis(399))
+        );
     }
 }

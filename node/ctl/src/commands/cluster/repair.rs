@@ -54,7 +54,8 @@ pub(super) async fn run(
     }
     confirm(style, &(table(&plan, style) + &effect))?;
 
-    let report = post(client, &path, body(false)).await?;
+    let mut report = post(client, &path, body(false)).await?;
+    copy_last_changes(&plan, &mut report);
     let skipped = items(&report, "skipped")
         .filter(|shard| shard["in_progress"] == false)
         .count();
@@ -72,6 +73,21 @@ pub(super) async fn run(
         out: style.render(&report, table),
         note: "The lost nodes are banned, and all shards are available. Stop no node until `umbel ctl shard list --trouble` is empty.\n".to_owned(),
     })
+}
+
+/// Only the dry run has these times.
+fn copy_last_changes(plan: &Value, report: &mut Value) {
+    let shards = report.get_mut("shards").and_then(Value::as_array_mut);
+    for shard in shards.into_iter().flatten() {
+        let is_same = |planned: &&Value| {
+            ["id", "source", "loss"]
+                .iter()
+                .all(|field| planned.get(field) == shard.get(field))
+        };
+        if let Some(planned) = items(plan, "shards").find(is_same) {
+            shard.clone_from(planned);
+        }
+    }
 }
 
 async fn wait_for_shards(client: &Client, skipped: usize) -> Result<(), CommandError> {
@@ -106,14 +122,34 @@ fn table(report: &Value, _style: Style) -> String {
             Some("all") => "ALL DATA: no replica survives",
             _ => "ANY AMOUNT: this replica was still catching up",
         };
-        vec![cell(shard, "id"), cell(shard, "source"), Cell::new(loss)]
+        let last_change = if shard["last_change_at"].is_null() {
+            Cell::new("unknown")
+        } else {
+            cell(shard, "last_change_at")
+        };
+        vec![
+            cell(shard, "id"),
+            cell(shard, "source"),
+            last_change,
+            Cell::new(loss),
+        ]
     });
-    let skipped = items(report, "skipped")
-        .map(|shard| vec![cell(shard, "id"), Cell::new("SKIPPED"), cell(shard, "why")]);
+    let skipped = items(report, "skipped").map(|shard| {
+        vec![
+            cell(shard, "id"),
+            Cell::new("SKIPPED"),
+            Cell::new(""),
+            cell(shard, "why"),
+        ]
+    });
     let rows: Vec<_> = rows.chain(skipped).collect();
     if rows.is_empty() {
         return "no shard needs a rebuild\n".to_owned();
     }
     // The confirmation prompt escapes color codes.
-    columns(&["SHARD", "FROM NODE", "MAY LOSE"], rows, false)
+    columns(
+        &["SHARD", "FROM NODE", "LAST CHANGE", "MAY LOSE"],
+        rows,
+        false,
+    )
 }

@@ -27,6 +27,7 @@ use crate::{
         overload::{GetOverload, NodeOverload},
         rebalance::ShedConnections,
         relay::RelayReport,
+        repair::GetLastChange,
         report::NodeReport,
         service::{FindCertificateClients, GetReport},
         snapshot_readers::{
@@ -41,7 +42,7 @@ use crate::{
         service::QueryHistory,
     },
     identity::recheck::Recheck,
-    rules::{GetRuleStatuses, RuleStatus},
+    rules::{GetRuleLoss, GetRuleStatuses, RuleLoss, RuleStatus},
     sinks::rpc::{SinkRequest, SinkResponse},
 };
 
@@ -76,6 +77,8 @@ requests! {
         Recheck(Recheck) since V0_4,
         ArtifactFiles(ListArtifactFiles) since V0_4,
         RelayReport(RelayReport) since V0_4,
+        LastChange(GetLastChange) since V0_4,
+        RuleLoss(GetRuleLoss) since V0_4,
     }
 }
 
@@ -105,5 +108,7 @@ responses! {
         Bytes(bytes::Bytes),
         Overload(Vec<NodeOverload>),
         Digests(std::collections::BTreeSet<[u8; 32]>),
+        LastChange(Option<Timestamp>),
+        RuleLoss(Option<RuleLoss>),
     }
 }

@@ -638,3 +638,14 @@ fn the_request_for_a_relayed_report_keeps_its_encoding() {
     let request = crate::cluster::relay::RelayReport(NodeId(2));
     assert_encoding(&NodeRequest::RelayReport(request), "1c02");
 }
+
+#[test]
+fn the_request_for_the_last_change_keeps_its_encoding() {
+    let request = crate::cluster::repair::GetLastChange(ShardId(2));
+    assert_encoding(&NodeRequest::LastChange(request), "1d02");
+}
+
+#[test]
+fn the_request_for_lost_changes_keeps_its_encoding() {
+    assert_encoding(&NodeRequest::RuleLoss(crate::rules::GetRuleLoss), "1e");
+}
