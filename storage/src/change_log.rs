@@ -42,9 +42,23 @@ pub fn append(writes: &mut Vec<Write>, mut offset: u64, record: &[u8]) -> u64 {
     offset
 }
 
+/// Like [`append`], but reuses the buffer of a record that fits into one row.
+pub fn append_owned(writes: &mut Vec<Write>, offset: u64, mut record: Vec<u8>) -> u64 {
+    match u16::try_from(record.len()) {
+        Ok(length @ 1..) if HEADER_BYTES + record.len() <= ROW_BYTES_MAX => {
+            record.splice(..0, (FIRST | LAST | length).to_be_bytes());
+            let end = offset + record.len() as u64;
+            writes.push(Write::put(Table::Change, key(end), record));
+            end
+        },
+        _ => append(writes, offset, &record),
+    }
+}
+
 /// Takes the new rows out of commands that commit together, and returns them as few rows.
 pub fn coalesce<'a>(commands: impl Iterator<Item = &'a mut Vec<Write>>) -> Vec<Write> {
-    let mut rows: Vec<(u64, Vec<u8>)> = Vec::new();
+    let mut rows: Vec<Write> = Vec::new();
+    let mut last_end = 0;
     for writes in commands {
         writes.retain_mut(|write| {
             let (Table::Change, Some(end), Operation::Put(bytes)) =
@@ -52,22 +66,22 @@ pub fn coalesce<'a>(commands: impl Iterator<Item = &'a mut Vec<Write>>) -> Vec<W
             else {
                 return true;
             };
-            match rows.last_mut() {
-                Some((last_end, last))
-                    if *last_end + bytes.len() as u64 == end
-                        && last.len() + bytes.len() <= ROW_BYTES_MAX =>
-                {
-                    last.append(bytes);
-                    *last_end = end;
-                },
-                _ => rows.push((end, std::mem::take(bytes))),
+            let key = std::mem::take(&mut write.key);
+            if let Some(last) = rows.last_mut()
+                && let Operation::Put(row) = &mut last.operation
+                && last_end + bytes.len() as u64 == end
+                && row.len() + bytes.len() <= ROW_BYTES_MAX
+            {
+                row.append(bytes);
+                last.key = key;
+            } else {
+                rows.push(Write::put(Table::Change, key, std::mem::take(bytes)));
             }
+            last_end = end;
             false
         });
     }
-    rows.into_iter()
-        .map(|(end, row)| Write::put(Table::Change, key(end), row))
-        .collect()
+    rows
 }
 
 /// Rebuilds records from rows in key order. Skips a record that lacks a fragment.
@@ -130,7 +144,7 @@ mod tests {
         let other = Write::delete(Table::Change, key(0));
         let mut commands = [(0, b"a"), (3, b"b"), (9, b"c")].map(|(offset, record)| {
             let mut writes = vec![other.clone()];
-            append(&mut writes, offset, record);
+            append_owned(&mut writes, offset, record.to_vec());
             writes
         });
 
@@ -152,7 +166,7 @@ mod tests {
     fn a_large_record_is_returned_whole_or_not_at_all() {
         let large = vec![7; 10_000];
         let mut writes = Vec::new();
-        let middle = append(&mut writes, 0, &large);
+        let middle = append_owned(&mut writes, 0, large.clone());
         let small = (append(&mut writes, middle, b"a"), vec![b'a']);
         let rows = coalesce([&mut writes].into_iter());
 

@@ -215,9 +215,14 @@ impl Cut {
         };
         let mut scanner = Scanner::new(shard.rows(), cut.end);
         while let Some((end, bytes)) = scanner.next_encoded()? {
-            let record = rows::decode::<ChangeRecord>(shard.rows(), &bytes).ok();
-            let at = record.as_ref().map(|record| record.at).unwrap_or_default();
             let is_excess = cut.end < excess_end;
+            // Without a backlog, neither the age nor the messages of an excess record matter.
+            let record = if is_excess && readers.is_empty() {
+                None
+            } else {
+                rows::decode::<ChangeRecord>(shard.rows(), &bytes).ok()
+            };
+            let at = record.as_ref().map(|record| record.at).unwrap_or_default();
             let is_old = end <= confirmed_end && now.since(at) >= shard.common.config.changes.keep;
             cut.is_partial = scanner
                 .row_ends

@@ -203,15 +203,17 @@ impl Shard {
         records: &[ChangeRecord],
     ) -> Result<(Receipt, Option<Append>), Refused> {
         let ledger = &self.common.ledger;
-        if records.is_empty() {
+        let Some((first, others)) = records.split_first() else {
             // The log misses this change, so its cursors must become invalid.
             if !self.common.config.changes.is_enabled && self.tail(term)?.stored_identity.is_some()
             {
                 writes.push(Write::delete(Table::Change, rows::IDENTITY));
             }
             return Ok((ledger.propose(self.id, term, writes), None));
-        }
-        let encoded: Vec<_> = records.iter().map(rows::encode).collect::<Result<_, _>>()?;
+        };
+        // Most commits have one record, which then needs no list.
+        let first = rows::encode(first)?;
+        let others: Vec<_> = others.iter().map(rows::encode).collect::<Result<_, _>>()?;
         let messages = records.iter().flat_map(|record| &record.messages);
         let consumers: BTreeSet<_> = messages
             .flat_map(|message| &message.consumers)
@@ -221,9 +223,11 @@ impl Shard {
         let mut tail = self.tail(term)?;
         let committed = tail.frontier.highest;
         let start = tail.next;
-        let end = encoded.iter().fold(start, |offset, record| {
-            change_log::append(&mut writes, offset, record)
-        });
+        let end = std::iter::once(first)
+            .chain(others)
+            .fold(start, |offset, record| {
+                change_log::append_owned(&mut writes, offset, record)
+            });
         writes.extend(tail.identity_write()?);
         for consumer in consumers {
             let backlog = tail.backlogs.entry(consumer.clone());
