@@ -161,7 +161,9 @@ fn propose(
     let (mut wanted, said) = match &change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => {
             let said = read(spec)?;
-            (apply_merge_patch(&JsonObject::default(), &said), said)
+            let mut wanted = apply_merge_patch(&JsonObject::default(), &said);
+            configurations::spec::preserve_constants(kind, &said, &mut wanted);
+            (wanted, said)
         },
         Verb::Merge(patch) => {
             let said = read(patch)?;
@@ -188,14 +190,32 @@ fn propose(
     configurations::spec::preserve_versions(kind, before.as_ref(), &said, &mut wanted)?;
     template_versions::preserve(kind, before.as_ref(), &said, &mut wanted);
     rollouts::spec::preserve_action(kind, &said, &mut wanted);
+    let mut wanted = complete_spec(catalog, change, before.as_ref(), wanted, now)?;
+    status::attach(catalog, change, &mut wanted, (revision, now))?;
+    decide_store(catalog, change, wanted, (revision, now))
+}
+
+/// Validates a spec, and applies the rules of its kind that depend on the stored resource.
+fn complete_spec(
+    catalog: &Catalog,
+    change: &Change,
+    before: Option<&JsonObject>,
+    mut wanted: JsonObject,
+    now: Timestamp,
+) -> Result<JsonObject, ChangeError> {
+    let kind = change.kind;
+    let name = &change.name;
+    let current = catalog.get(kind, name);
+
     check(catalog, kind, name, &wanted)?;
     if kind == Kind::Policy {
         wanted = versions::replace_default(current.map(AsRef::as_ref), wanted, now);
     } else if kind == Kind::Group {
         groups::spec::preserve_restriction(catalog, name, &mut wanted);
+    } else if kind == Kind::Configuration {
+        configurations::spec::check_schema(before, &wanted).map_err(ChangeError::Invalid)?;
     }
-    status::attach(catalog, change, &mut wanted, (revision, now))?;
-    decide_store(catalog, change, wanted, (revision, now))
+    Ok(wanted)
 }
 
 fn conflicts_with_existing(catalog: &Catalog, change: &Change) -> bool {

@@ -33,6 +33,9 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
             .ok()?
             .get("shadows")
             .map(|_| "shadows")
+    } else if kind == Kind::Configuration {
+        crate::configurations::has_schema_of_0_4(&crate::json::members(spec).ok()?)
+            .then_some("a keyword of this schema")
     } else if kind == Kind::Rule {
         crate::rules::needs_0_4(spec)
     } else if kind == Kind::Authorizer {

@@ -51,6 +51,21 @@ pub fn plan_shadow_update(held: &ConfigShadow, wanted: &EffectiveConfig) -> Conf
     ConfigAction::Update(label, request.into())
 }
 
+impl EffectiveConfig {
+    /// Whether the device returns to a configuration that it had before, as after an aborted rollout.
+    pub fn is_restored(&self, held: &ConfigShadow) -> bool {
+        let content = Some(content_hash(&self.body));
+        let is_older = held
+            .label()
+            .is_some_and(|label| self.version < label.version);
+        self.issued == content
+            || held
+                .reported_label()
+                .is_some_and(|label| label.mark == content)
+            || (is_older && self.issued.is_some())
+    }
+}
+
 /// Returns whether the device may know different content under the same version. Versions are
 /// immutable, but another configuration may apply now, or another layer may have changed.
 fn is_ambiguous(held: &ConfigShadow, wanted: &EffectiveConfig) -> bool {

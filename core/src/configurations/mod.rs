@@ -28,7 +28,7 @@ pub use desired::{ConfigAction, plan_shadow_update};
 pub use merge::{Layer, Merged, Origin, merge};
 pub use overrides::{EXCLUDE_ATTRIBUTE, PATCH_ATTRIBUTE, PIN_ATTRIBUTE, has_no_overrides};
 pub use plan::{ConfigPlan, EffectiveConfig, EffectiveConfigError, resources};
-pub use spec::Configuration;
+pub use spec::{Configuration, has_schema_of_0_4};
 
 /// Field names that a configuration cannot use, because responses to devices contain them.
 pub const RESERVED: [&str; 5] = [

@@ -6,7 +6,7 @@ use super::{RESERVED, schema};
 use crate::{
     device::{FACT_BYTES_MAX, Version},
     ids::Name,
-    json::{DEPTH_MAX, Json, JsonObject, Number, escape_token},
+    json::{DEPTH_MAX, Json, JsonObject, Number, apply_merge_patch, escape_token},
     resource::{
         Catalog, ChangeError, ConfigurationScope, InvalidField, Kind, Resource, Resources,
         STATUS_FIELD, Spec,
@@ -82,17 +82,68 @@ pub(crate) fn status(
 }
 
 pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
-    let configuration = read(spec)?;
-    let Some(schema) = spec.fields().get("schema") else {
+    read(spec).map(drop)
+}
+
+/// Validates the new versions, or all of them against a changed schema. Release 0.3 ignored some
+/// bounds, and the versions that it stored must not block an activation.
+pub(crate) fn check_schema(
+    before: Option<&JsonObject>,
+    wanted: &JsonObject,
+) -> Result<(), InvalidField> {
+    let Some(schema) = wanted.get("schema") else {
         return Ok(());
     };
-    let fault = |mistake: schema::SchemaError| InvalidField::new(mistake.pointer, mistake.detail);
-    schema::check(schema, &spec.pointer("schema")).map_err(fault)?;
-    let mut versions = configuration.versions.into_iter();
-    versions.try_for_each(|(version, body)| {
-        let at = format!("{}/{version}", spec.pointer("versions"));
-        schema::validate(schema, &Json::Object(body), &at).map_err(fault)
+    // Release 0.3 also dropped `const: null`.
+    let stripped = schema
+        .as_object()
+        .map(|schema| Json::Object(apply_merge_patch(&JsonObject::default(), schema)));
+    let unchanged = before.filter(|before| {
+        before
+            .get("schema")
+            .is_some_and(|old| old == schema || Some(old) == stripped.as_ref())
+    });
+
+    let mut added = versions(&Spec::new(wanted))?;
+    if let Some(before) = unchanged {
+        let stored = versions(&Spec::new(before))?;
+        added.retain(|version, _| !stored.contains_key(version));
+    }
+    if added.is_empty() {
+        return Ok(());
+    }
+
+    schema::check(schema, "/spec/schema")
+        .map_err(|error| InvalidField::new(error.pointer, error.detail))?;
+    let mut validator = schema::Validator::new(schema);
+    added.into_iter().try_for_each(|(version, body)| {
+        validator
+            .validate(None, &Json::Object(body))
+            .map_err(|error| {
+                InvalidField::new(
+                    format!("/spec/versions/{version}{}", error.pointer),
+                    error.detail,
+                )
+            })
     })
+}
+
+/// Whether release 0.3 would reject the schema of a configuration.
+pub fn has_schema_of_0_4(spec: &JsonObject) -> bool {
+    spec.get("schema").is_some_and(schema::needs_0_4)
+}
+
+/// Keeps `const: null` in the schemas of a whole spec. In a patch, it removes the keyword.
+pub(crate) fn preserve_constants(kind: Kind, submitted: &JsonObject, wanted: &mut JsonObject) {
+    for (owner, field) in [(Kind::Configuration, "schema"), (Kind::Type, "shadows")] {
+        if kind == owner
+            && let Some(submitted) = submitted.get(field)
+            && let Some(mut stored) = wanted.remove(field)
+        {
+            schema::restore_constants(submitted, &mut stored);
+            wanted.insert(field, stored);
+        }
+    }
 }
 
 fn read(spec: &Spec<'_>) -> Result<Configuration, InvalidField> {

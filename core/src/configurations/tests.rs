@@ -356,8 +356,8 @@ fn an_invalid_configuration_is_rejected_with_its_pointer() {
             "the latest is v1.0",
         ),
         (
-            r#"{"schema":{"pattern":"a"},"versions":{"v1.0":{}}}"#,
-            "/spec/schema/pattern",
+            r#"{"schema":{"matches":"a"},"versions":{"v1.0":{}}}"#,
+            "/spec/schema/matches",
             "not supported",
         ),
         (
@@ -386,7 +386,7 @@ fn versions_are_validated_against_the_schema() {
     schema::check(&schema, "").expect("a schema");
     let judge = |value: &str| {
         let value = Json::Object(json::members(value).expect(value));
-        let judged = schema::validate(&schema, &value, "");
+        let judged = schema::Validator::new(&schema).validate(None, &value);
         judged.map_err(|mistake| format!("{} {}", mistake.pointer, mistake.detail))
     };
     for good in [

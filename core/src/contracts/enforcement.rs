@@ -42,7 +42,7 @@ pub enum Verdict {
 impl Contract {
     /// Replaces `change` with a rejection, or adds a warning to its responses.
     pub fn enforce(&self, write: &ShadowWrite<'_>, change: &mut Change) -> Verdict {
-        let Some((_, after)) = change.shadow.as_ref().filter(|(_, after)| after.exists()) else {
+        let Some((_, after)) = &change.shadow else {
             return Verdict::Accepted;
         };
         if let Some(request) = write.request
@@ -91,8 +91,9 @@ impl Contract {
             desired.remove(VERSION);
         }
         let before = Json::Object(before);
-        let error =
-            schema::validate_change(schema, Some(&before), &Json::Object(desired), "").err()?;
+        let error = schema::Validator::new(schema)
+            .validate(Some(&before), &Json::Object(desired))
+            .err()?;
         Some(Violation {
             pointer: error.pointer,
             detail: error.detail,

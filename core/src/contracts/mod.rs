@@ -1,5 +1,6 @@
 //! Shadow contracts: the rules that a device type declares for the shadows of its devices.
 
+mod configuration;
 mod enforcement;
 pub(crate) mod spec;
 

@@ -32,7 +32,7 @@ pub(super) enum Exceeded {
 }
 
 pub(super) struct Budget<'a> {
-    environment: &'a dyn Environment,
+    environment: Option<&'a dyn Environment>,
     /// The work that all rules together may do on this thread.
     pub(super) allowance: usize,
     /// The work of all rules so far.
@@ -49,7 +49,14 @@ pub(super) struct Budget<'a> {
 impl<'a> Budget<'a> {
     pub(super) fn new(environment: &'a dyn Environment, allowance: usize) -> Self {
         Self {
-            environment,
+            environment: Some(environment),
+            ..Self::without_clock(allowance)
+        }
+    }
+
+    pub(super) fn without_clock(allowance: usize) -> Self {
+        Self {
+            environment: None,
             allowance,
             work: Cell::new(0),
             memory: Cell::new(0),
@@ -115,7 +122,10 @@ impl<'a> Budget<'a> {
             return self.fail(Exceeded::Allowance);
         }
 
-        let now = self.environment.cpu_time();
+        let now = self
+            .environment
+            .map(Environment::cpu_time)
+            .unwrap_or_default();
         let start = self.cpu_start.get().unwrap_or(now);
         if now.saturating_sub(start) > CPU_TIME_MAX {
             return self.fail(Exceeded::CpuTime);

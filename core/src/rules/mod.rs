@@ -23,6 +23,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 pub use self::evaluate::{Environment, Input};
+pub(crate) use self::regex::Regex;
 use self::{
     syntax::{Expression, Select, Template},
     wanted::WantedFields,

@@ -79,7 +79,7 @@ impl ShadowError {
     pub fn reported_is_reserved() -> Self {
         Self::new(
             403,
-            "Only the device may change `reported`, because its type sets `reported_by: device`",
+            "Only the device may change `reported`, because its type sets `reported_by: device`. Replacing, deleting or importing the shadow also changes `reported`",
         )
     }
 

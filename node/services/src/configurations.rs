@@ -9,8 +9,9 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
-    catalog::{Catalog, Change, ChangeError, Decision, InvalidField, Kind, decide},
-    configurations::{ConfigDelivery, ConfigPlan, resources},
+    catalog::{Catalog, Change, ChangeError, Decision, InvalidField, Kind, Verb, decide},
+    configurations::{ConfigDelivery, ConfigPlan, Configuration, resources},
+    contracts::Contracts,
     time::Timestamp,
 };
 
@@ -53,17 +54,47 @@ pub async fn check(
         return Ok(());
     };
     let name = change.name.clone();
+    // The cloud has already accepted a mirrored configuration.
+    let added = Configuration::from_resource(&made)
+        .filter(|_| !matches!(change.verb, Verb::Mirror(_)))
+        .map(|wanted| without_stored_versions(wanted, &catalog, change));
     let all = catalog.overlapping_configurations(&name, made);
     let terms = terms.clone();
-    let judged = spawn_blocking(move || {
-        let plan = ConfigPlan::new(terms).updated(&all);
-        plan.map_or(Ok(()), |plan| plan.check(&name))
-    });
-    match judged.await {
-        Ok(Err((whom, misfit))) => Err(ChangeError::Invalid(InvalidField {
+    let checked = spawn_blocking(move || {
+        let Some(plan) = ConfigPlan::new(terms).updated(&all) else {
+            return Ok(());
+        };
+        plan.check(&name).map_err(|(target, error)| InvalidField {
             pointer: "/spec/versions".to_owned(),
-            detail: format!("{whom}: {misfit}"),
-        })),
+            detail: format!("{target}: {error}"),
+        })?;
+
+        let contracts = Contracts::default()
+            .updated(catalog.snapshot(Kind::Type))
+            .unwrap_or_default();
+        added.map_or(Ok(()), |added| {
+            contracts.check_configuration(&plan, &name, &added)
+        })
+    });
+    match checked.await {
+        Ok(Err(error)) => Err(ChangeError::Invalid(error)),
         Ok(Ok(())) | Err(_) => Ok(()),
     }
+}
+
+/// A version that is older than a schema must block neither its correction nor a rollback.
+fn without_stored_versions(
+    mut wanted: Configuration,
+    catalog: &Catalog,
+    change: &Change,
+) -> Configuration {
+    if let Some(resource) = catalog.get(Kind::Configuration, &change.name)
+        && let Some(stored) = Configuration::from_resource(resource)
+    {
+        let has_moved = stored.device_type != wanted.device_type;
+        wanted.versions.retain(|version, _| {
+            !stored.versions.contains_key(version) || (has_moved && *version == wanted.active)
+        });
+    }
+    wanted
 }

@@ -29,7 +29,7 @@ struct Compiler {
 
 impl Regex {
     /// `size_max` is in instructions.
-    pub(in crate::rules) fn new(pattern: &str, size_max: usize) -> Result<Self, String> {
+    pub(crate) fn new(pattern: &str, size_max: usize) -> Result<Self, String> {
         let mut parser = ParserBuilder::new().nest_limit(NESTING_MAX).build();
         let ast = parser
             .parse(pattern)

@@ -16,7 +16,7 @@ const INSTRUCTION_COST: usize = 16;
 const UNSET: usize = usize::MAX;
 
 #[derive(Debug, Default)]
-pub(super) struct Regex {
+pub(crate) struct Regex {
     /// The text matches when the search passes the last instruction.
     program: Vec<Instruction>,
     classes: Vec<ClassUnicode>,
@@ -81,7 +81,18 @@ struct Search<'a> {
 }
 
 impl Regex {
-    pub(super) const fn size(&self) -> usize {
+    /// Searches outside a rule, and deducts the work. If `work_left` reaches 0, the result is unknown.
+    pub(crate) fn is_match(&self, text: &str, work_left: &mut usize) -> bool {
+        let budget = Budget::without_clock(*work_left);
+        let is_match = self.find(text, &budget).is_some();
+        *work_left = match budget.exceeded.get() {
+            Some(_) => 0,
+            None => work_left.saturating_sub(budget.work.get()),
+        };
+        is_match
+    }
+
+    pub(crate) const fn size(&self) -> usize {
         self.program.len()
     }
 

@@ -11,6 +11,7 @@ use umbel_cluster::meta::CatalogError;
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Resource, Verb, mirror},
     cluster::Release,
+    configurations::has_schema_of_0_4,
     ids::Name,
     json::{Json, members},
     provisioning::CaSpec,
@@ -44,11 +45,16 @@ fn contracts_key() -> Key {
     ("feature".to_owned(), "contracts".to_owned())
 }
 
-/// Omits the contracts for an older site, which would reject the whole type.
+/// Omits contracts and newer schemas for an older site, which would reject the whole resource.
 fn fetched_spec(kind: Kind, resource: &Resource, keys: &[Key]) -> String {
-    if kind == Kind::Type && keys.last() != Some(&contracts_key()) {
+    if matches!(kind, Kind::Type | Kind::Configuration) && keys.last() != Some(&contracts_key()) {
         let mut fields = members(&resource.spec).unwrap_or_default();
-        if fields.remove("shadows").is_some() {
+        let unsupported = if has_schema_of_0_4(&fields) {
+            "schema"
+        } else {
+            "shadows"
+        };
+        if fields.remove(unsupported).is_some() {
             return Json::Object(fields).to_text();
         }
     }
@@ -343,6 +349,20 @@ impl SiteService {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_older_site_gets_a_configuration_without_a_newer_schema() {
+        let resource = Resource {
+            spec: r#"{"schema":{"not":false},"type":"a"}"#.to_owned(),
+            revision: 1,
+            changed_at: Timestamp::default(),
+            changed_by: String::new(),
+        };
+        assert_eq!(
+            fetched_spec(Kind::Configuration, &resource, &[]),
+            r#"{"type":"a"}"#
+        );
+    }
 
     #[test]
     fn an_older_site_gets_a_type_without_its_contracts() {

@@ -1,0 +1,169 @@
+//! The keywords that apply further schemas to the same value.
+//!
+//! An unchanged field can select a branch, so these keywords read the whole object. They tolerate a
+//! violation that the object already had.
+
+use std::cmp::Reverse;
+
+use super::{
+    Checked, SchemaError, fail, resolve,
+    validator::{Instance, STEP_COST, Validator, has_field},
+};
+use crate::json::{Json, JsonObject};
+
+/// The reasons that the error of `anyOf` or `oneOf` lists.
+const REASONS_MAX: usize = 4;
+const DETAIL_CHARACTERS_MAX: usize = 300;
+
+impl Validator<'_> {
+    pub(super) fn applicators(&mut self, schema: &JsonObject, instance: Instance<'_>) -> Checked {
+        for (keyword, argument) in schema.iter() {
+            match (keyword.as_ref(), argument) {
+                ("$ref", Json::Text(reference)) => {
+                    self.charge(16 * reference.len())?;
+                    let target = resolve(self.root, reference)
+                        .ok_or_else(|| SchemaError::new("`$ref` has no target"))?;
+                    self.apply(target, instance)?;
+                },
+                ("allOf", Json::Array(branches)) => {
+                    branches
+                        .iter()
+                        .try_for_each(|branch| self.apply(branch, instance))?;
+                },
+                ("anyOf", Json::Array(branches)) => {
+                    self.any_of(branches, instance)?;
+                },
+                ("oneOf", Json::Array(branches)) => self.one_of(branches, instance)?,
+                ("not", _) if is_new_violation(instance, |value| self.matches(argument, value)) => {
+                    return fail("must not match the schema in `not`");
+                },
+                ("if", _) => self.conditional(schema, argument, instance)?,
+                (
+                    "dependencies" | "dependentRequired" | "dependentSchemas",
+                    Json::Object(by_field),
+                ) => {
+                    self.dependencies(by_field, instance)?;
+                },
+                _ => {},
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of matching branches.
+    fn any_of(&mut self, branches: &[Json], instance: Instance<'_>) -> Checked<usize> {
+        let whole = Instance {
+            skips_unchanged: false,
+            ..instance
+        };
+        let mut errors = self.branch_errors(branches, whole);
+        if errors.len() == branches.len()
+            && instance.skips_unchanged
+            && let Some(value) = instance.before
+            && branches.iter().all(|branch| {
+                self.apply_apart(branch, Instance { value, ..whole })
+                    .is_err()
+            })
+        {
+            errors = self.branch_errors(branches, instance);
+        }
+
+        match branches.len() - errors.len() {
+            0 => Err(summarize(errors)),
+            matching => Ok(matching),
+        }
+    }
+
+    fn branch_errors(&mut self, branches: &[Json], instance: Instance<'_>) -> Vec<SchemaError> {
+        branches
+            .iter()
+            .filter_map(|branch| self.apply(branch, instance).err())
+            .collect()
+    }
+
+    fn one_of(&mut self, branches: &[Json], instance: Instance<'_>) -> Checked {
+        // The second count includes `required`, which often distinguishes the branches.
+        if self.any_of(branches, instance)? > 1
+            && is_new_violation(instance, |value| {
+                branches
+                    .iter()
+                    .filter(|branch| self.matches(branch, value))
+                    .count()
+                    > 1
+            })
+        {
+            return fail("must match only one schema in `oneOf`");
+        }
+        Ok(())
+    }
+
+    fn conditional(
+        &mut self,
+        schema: &JsonObject,
+        condition: &Json,
+        mut instance: Instance<'_>,
+    ) -> Checked {
+        let holds = self.apply(condition, Instance::new(instance.value)).is_ok();
+        let Some(branch) = schema.get(if holds { "then" } else { "else" }) else {
+            return Ok(());
+        };
+        instance.skips_unchanged &= instance
+            .before
+            .is_some_and(|before| self.matches(condition, before) == holds);
+        self.apply(branch, instance)
+    }
+
+    fn dependencies(&mut self, by_field: &JsonObject, instance: Instance<'_>) -> Checked {
+        for (name, dependency) in by_field.iter() {
+            self.charge(STEP_COST + name.len())?;
+            if !has_field(instance.value, name) {
+                continue;
+            }
+            if matches!(dependency, Json::Array(_)) {
+                self.require(dependency, instance)?;
+            } else {
+                let skips_unchanged =
+                    instance.skips_unchanged && instance.previous_field(name).is_some();
+                self.apply(
+                    dependency,
+                    Instance {
+                        skips_unchanged,
+                        ..instance
+                    },
+                )?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_new_violation(instance: Instance<'_>, mut violates: impl FnMut(&Json) -> bool) -> bool {
+    let old_data = instance.before.filter(|before| {
+        instance.skips_unchanged && before.as_object().is_some_and(|fields| !fields.is_empty())
+    });
+    violates(instance.value) && !old_data.is_some_and(violates)
+}
+
+/// Keeps the deepest errors, because their branches came closest to the value.
+fn summarize(mut errors: Vec<SchemaError>) -> SchemaError {
+    let depth = |error: &SchemaError| error.pointer.matches('/').count();
+    errors.sort_by_cached_key(|error| Reverse(depth(error)));
+    errors.dedup();
+
+    let mut errors = errors.into_iter().take(REASONS_MAX);
+    let mut summary = errors
+        .next()
+        .unwrap_or_else(|| SchemaError::new("matches no schema"));
+    let deepest = depth(&summary);
+    for error in errors.take_while(|error| depth(error) == deepest) {
+        summary.detail.push_str(", or ");
+        if error.pointer != summary.pointer {
+            summary
+                .detail
+                .extend(["`", error.pointer.trim_start_matches('/'), "` "]);
+        }
+        summary.detail.push_str(&error.detail);
+    }
+    summary.detail = summary.detail.chars().take(DETAIL_CHARACTERS_MAX).collect();
+    summary
+}

@@ -1,0 +1,310 @@
+//! Checks a schema before it is stored.
+
+use std::{collections::BTreeSet, ptr};
+
+use super::{Checked, PATTERN_SIZE_MAX, SchemaError, fail, resolve};
+use crate::{
+    json::{Json, escape_token, truncate_for_display},
+    rules::Regex,
+    spelling::nearest,
+};
+
+/// The form of a keyword's value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shape {
+    Any,
+    Flag,
+    Number,
+    Positive,
+    Count,
+    Types,
+    List,
+    Names,
+    Pattern,
+    Reference,
+    Schema,
+    Schemas,
+    SchemaOrSchemas,
+    SchemaByName,
+    SchemaByPattern,
+    Dependencies,
+}
+
+const KEYWORDS_OF_0_3: &[(&str, Shape)] = &[
+    ("type", Shape::Types),
+    ("enum", Shape::List),
+    ("const", Shape::Any),
+    ("properties", Shape::SchemaByName),
+    ("required", Shape::Names),
+    ("additionalProperties", Shape::Schema),
+    ("items", Shape::SchemaOrSchemas),
+    ("minimum", Shape::Number),
+    ("maximum", Shape::Number),
+    ("exclusiveMinimum", Shape::Number),
+    ("exclusiveMaximum", Shape::Number),
+    ("minLength", Shape::Count),
+    ("maxLength", Shape::Count),
+    ("minItems", Shape::Count),
+    ("maxItems", Shape::Count),
+    ("$comment", Shape::Any),
+    ("$id", Shape::Any),
+    ("$schema", Shape::Any),
+    ("default", Shape::Any),
+    ("deprecated", Shape::Any),
+    ("description", Shape::Any),
+    ("examples", Shape::Any),
+    ("format", Shape::Any),
+    ("readOnly", Shape::Any),
+    ("title", Shape::Any),
+];
+/// A definition in `$defs` is checked when a reference reaches it.
+const KEYWORDS_OF_0_4: &[(&str, Shape)] = &[
+    ("$ref", Shape::Reference),
+    ("allOf", Shape::Schemas),
+    ("anyOf", Shape::Schemas),
+    ("oneOf", Shape::Schemas),
+    ("prefixItems", Shape::Schemas),
+    ("not", Shape::Schema),
+    ("if", Shape::Schema),
+    ("then", Shape::Schema),
+    ("else", Shape::Schema),
+    ("contains", Shape::Schema),
+    ("additionalItems", Shape::Schema),
+    ("propertyNames", Shape::Schema),
+    ("unevaluatedProperties", Shape::Schema),
+    ("pattern", Shape::Pattern),
+    ("patternProperties", Shape::SchemaByPattern),
+    ("multipleOf", Shape::Positive),
+    ("uniqueItems", Shape::Flag),
+    ("minProperties", Shape::Count),
+    ("maxProperties", Shape::Count),
+    ("minContains", Shape::Count),
+    ("maxContains", Shape::Count),
+    ("dependencies", Shape::Dependencies),
+    ("dependentRequired", Shape::Dependencies),
+    ("dependentSchemas", Shape::Dependencies),
+    ("$defs", Shape::Any),
+    ("definitions", Shape::Any),
+    ("id", Shape::Any),
+    ("writeOnly", Shape::Any),
+    ("contentEncoding", Shape::Any),
+    ("contentMediaType", Shape::Any),
+    ("contentSchema", Shape::Any),
+    ("example", Shape::Any),
+    ("discriminator", Shape::Any),
+    ("nullable", Shape::Any),
+    ("unit", Shape::Any),
+    ("units", Shape::Any),
+    ("enumNames", Shape::Any),
+    ("enumDescriptions", Shape::Any),
+    ("markdownDescription", Shape::Any),
+    ("markdownEnumDescriptions", Shape::Any),
+    ("deprecationMessage", Shape::Any),
+    ("doNotSuggest", Shape::Any),
+    ("fileMatch", Shape::Any),
+];
+/// Keywords whose subschemas apply to the same value, so that a cycle through them never ends.
+const IN_PLACE: [&str; 11] = [
+    "$ref",
+    "allOf",
+    "anyOf",
+    "oneOf",
+    "not",
+    "if",
+    "then",
+    "else",
+    "dependencies",
+    "dependentRequired",
+    "dependentSchemas",
+];
+const IN_PLACE_DEPTH_MAX: usize = 32;
+const TYPES: [&str; 7] = [
+    "null", "boolean", "object", "array", "number", "string", "integer",
+];
+
+struct Subschema<'a> {
+    schema: &'a Json,
+    pointer: String,
+}
+
+struct Checker<'a> {
+    root: &'a Json,
+    /// Subschemas of fields and items.
+    pending: Vec<Subschema<'a>>,
+    finished: BTreeSet<*const Json>,
+}
+
+/// Checks that a schema is valid and uses only supported keywords.
+pub(crate) fn check(schema: &Json, at: &str) -> Checked {
+    let mut checker = Checker {
+        root: schema,
+        pending: vec![Subschema {
+            schema,
+            pointer: String::new(),
+        }],
+        finished: BTreeSet::new(),
+    };
+    while let Some(next) = checker.pending.pop() {
+        checker.visit(&next, 0).map_err(|error| error.below(at))?;
+    }
+    Ok(())
+}
+
+/// Whether release 0.3 would reject a keyword of the schema.
+pub(crate) fn needs_0_4(schema: &Json) -> bool {
+    let Json::Object(keywords) = schema else {
+        return false;
+    };
+    keywords
+        .iter()
+        .any(|(keyword, value)| match (keyword.as_ref(), value) {
+            ("properties", Json::Object(fields)) => {
+                fields.iter().any(|(_, field)| needs_0_4(field))
+            },
+            ("items", Json::Array(_)) => true,
+            ("items" | "additionalProperties", _) => needs_0_4(value),
+            (keyword, _) => {
+                keyword.starts_with("x-") || KEYWORDS_OF_0_4.iter().any(|(new, _)| *new == keyword)
+            },
+        })
+}
+
+impl<'a> Checker<'a> {
+    fn visit(&mut self, current: &Subschema<'a>, depth: usize) -> Checked {
+        let reject = |detail: &str| Err(SchemaError::new(detail).below(&current.pointer));
+        if matches!(current.schema, Json::Bool(_))
+            || self.finished.contains(&ptr::from_ref(current.schema))
+        {
+            return Ok(());
+        }
+        let Json::Object(keywords) = current.schema else {
+            return reject("a schema must be an object, `true` or `false`");
+        };
+        if depth > IN_PLACE_DEPTH_MAX {
+            return reject(&format!(
+                "the schemas for one value form a cycle, or nest more than {IN_PLACE_DEPTH_MAX} levels deep: check `$ref`"
+            ));
+        }
+
+        for (keyword, value) in keywords.iter() {
+            let at = format!("{}/{}", current.pointer, escape_token(keyword));
+            let children = self
+                .subschemas(keyword, value, &at)
+                .map_err(|error| error.below(&at))?;
+            if IN_PLACE.contains(&keyword.as_ref()) {
+                children
+                    .iter()
+                    .try_for_each(|child| self.visit(child, depth + 1))?;
+            } else {
+                self.pending.extend(children);
+            }
+        }
+        self.finished.insert(ptr::from_ref(current.schema));
+        Ok(())
+    }
+
+    /// Also checks the form of the keyword's value.
+    fn subschemas(&self, keyword: &str, value: &'a Json, at: &str) -> Checked<Vec<Subschema<'a>>> {
+        let child = |name: &str, schema| Subschema {
+            schema,
+            pointer: format!("{at}/{}", escape_token(name)),
+        };
+        let shape = shape_of(keyword)?;
+        match (shape, value) {
+            (Shape::Reference, Json::Text(reference)) => {
+                let Some(schema) = resolve(self.root, reference) else {
+                    let shown = truncate_for_display(reference);
+                    return fail(format!(
+                        "`{shown}` is not a location in this schema: copy the target into `$defs`, and use `#/$defs/NAME`"
+                    ));
+                };
+                let pointer = reference.trim_start_matches('#').to_owned();
+                Ok(vec![Subschema { schema, pointer }])
+            },
+            (Shape::Schemas | Shape::SchemaOrSchemas, Json::Array(schemas))
+                if !schemas.is_empty() =>
+            {
+                let schemas = schemas.iter().enumerate();
+                Ok(schemas
+                    .map(|(index, schema)| child(&index.to_string(), schema))
+                    .collect())
+            },
+            (Shape::Schema | Shape::SchemaOrSchemas, schema) => Ok(vec![Subschema {
+                schema,
+                pointer: at.to_owned(),
+            }]),
+            (
+                Shape::SchemaByName | Shape::SchemaByPattern | Shape::Dependencies,
+                Json::Object(fields),
+            ) => {
+                if shape == Shape::SchemaByPattern {
+                    fields
+                        .iter()
+                        .try_for_each(|(pattern, _)| check_pattern(pattern))?;
+                }
+                let schemas = fields.iter().filter(|(_, value)| {
+                    shape != Shape::Dependencies || !is_valid(Shape::Names, value)
+                });
+                Ok(schemas.map(|(name, schema)| child(name, schema)).collect())
+            },
+            (Shape::Pattern, Json::Text(pattern)) => check_pattern(pattern).map(|()| Vec::new()),
+            _ if is_valid(shape, value) => Ok(Vec::new()),
+            (Shape::Types, _) => fail(format!("must be one of {}", TYPES.join(", "))),
+            (Shape::Count, _) => fail("must be a whole number that is not negative"),
+            _ => fail(format!("is not a valid value for `{keyword}`")),
+        }
+    }
+}
+
+fn shape_of(keyword: &str) -> Checked<Shape> {
+    let known = || KEYWORDS_OF_0_3.iter().chain(KEYWORDS_OF_0_4);
+    if let Some((_, shape)) = known().find(|(name, _)| *name == keyword) {
+        return Ok(*shape);
+    }
+    if keyword.starts_with("x-") {
+        return Ok(Shape::Any);
+    }
+
+    let shown = truncate_for_display(keyword);
+    let advice = match nearest(&shown, known().map(|(name, _)| *name)) {
+        Some(word) => format!("did you mean `{word}`?"),
+        None => {
+            "declare a field in `properties`, and start your own annotation with `x-`".to_owned()
+        },
+    };
+    fail(format!("the keyword `{shown}` is not supported; {advice}"))
+}
+
+/// For the shapes without subschemas.
+fn is_valid(shape: Shape, value: &Json) -> bool {
+    match (shape, value) {
+        (Shape::Any, _)
+        | (Shape::Flag, Json::Bool(_))
+        | (Shape::Number, Json::Number(_))
+        | (Shape::List, Json::Array(_)) => true,
+        (Shape::Positive, Json::Number(number)) => number.as_f64() > 0.0,
+        (Shape::Count, Json::Number(number)) => {
+            number.as_f64() >= 0.0 && number.as_f64().fract() == 0.0
+        },
+        (Shape::Names, Json::Array(names)) => names.iter().all(|name| name.as_str().is_some()),
+        (Shape::Types, types) => {
+            let types = types.one_or_more();
+            !types.is_empty()
+                && types
+                    .iter()
+                    .all(|word| word.as_str().is_some_and(|word| TYPES.contains(&word)))
+        },
+        _ => false,
+    }
+}
+
+fn check_pattern(pattern: &str) -> Checked {
+    Regex::new(pattern, PATTERN_SIZE_MAX)
+        .map(drop)
+        .or_else(|error| {
+            fail(format!(
+                "cannot use the pattern `{}`: {error}",
+                truncate_for_display(pattern)
+            ))
+        })
+}

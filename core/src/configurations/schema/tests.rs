@@ -1,0 +1,145 @@
+use serde_json::{Value, json};
+
+use super::{Validator, check, needs_0_4};
+use crate::json::{Json, JsonLimits, read};
+
+fn parse(text: &str) -> Json {
+    read(text.as_bytes(), &JsonLimits::default()).expect(text)
+}
+
+fn validate(schema: &str, before: Option<&str>, value: &str) -> String {
+    let schema = parse(schema);
+    check(&schema, "").unwrap();
+    match Validator::new(&schema).validate(before.map(parse).as_ref(), &parse(value)) {
+        Ok(()) => "valid".to_owned(),
+        Err(error) => format!("{} {}", error.pointer, error.detail)
+            .trim()
+            .to_owned(),
+    }
+}
+
+fn rows<const N: usize>(table: &str) -> impl Iterator<Item = [&str; N]> {
+    let lines = table.trim().lines();
+    lines.map(|line| {
+        line.trim()
+            .split(" | ")
+            .collect::<Vec<_>>()
+            .try_into()
+            .expect(line)
+    })
+}
+
+#[test]
+fn each_keyword_accepts_a_valid_value_and_locates_an_invalid_one() {
+    let table = r##"
+        {"maxLength":2.0,"unit":"C","x-order":1} | "ab" | "abc" | must have at most 2 characters
+        {"const":null} | null | 0 | must be null
+        {"enum":[[1]]} | [1.0] | [2] | must be one of [[1]]
+        {"multipleOf":0.1} | 0.3 | 0.35 | must be a multiple of 0.1
+        {"pattern":"b+$"} | "abb" | "ba" | must match the pattern `b+$`
+        {"$ref":"#/$defs/a%20~1","$defs":{"a /":{"maximum":1}}} | 1 | 2 | must be at most 1
+        {"items":{"$ref":"#"},"maximum":1} | [[1]] | [[1,2]] | /0/1 must be at most 1
+        {"allOf":[{"minimum":1},{"maximum":2}]} | 2 | 3 | must be at most 2
+        {"anyOf":[{"const":1},{"const":2}]} | 2 | 3 | must be 1, or must be 2
+        {"anyOf":[{"type":"null"},{"properties":{"a":{"const":1}}}]} | {"a":1} | {"a":2} | /a must be 1
+        {"oneOf":[{"minimum":1},{"minimum":2}]} | 1 | 2 | must match only one schema in `oneOf`
+        {"not":{"const":1}} | 2 | 1 | must not match the schema in `not`
+        {"if":{"minimum":5},"then":{"const":6},"else":{"const":1}} | 1 | 5 | must be 6
+        {"patternProperties":{"^a":true},"additionalProperties":false} | {"ab":1} | {"b":1} | /b the schema does not allow this field
+        {"allOf":[{"properties":{"a":{"properties":{"b":{}}}}}],"unevaluatedProperties":false} | {"a":1} | {"a":{"b":1},"b":1} | /b the schema does not allow this field
+        {"propertyNames":{"const":"a"}} | {"a":1} | {"b":1} | /b invalid field name: must be "a"
+        {"minProperties":2} | {"a":1,"b":1} | {"a":1,"b":null} | must have at least 2 fields
+        {"dependentRequired":{"a":["b"]}} | {"c":1} | {"a":1} | `b` is missing
+        {"dependencies":{"a":{"required":["b"]}}} | {"a":1,"b":1} | {"a":1} | `b` is missing
+        {"uniqueItems":true} | [1,"1"] | [1,1.0] | /1 must differ from the other items
+        {"prefixItems":[{"const":1}],"items":{"const":2}} | [1,2] | [1,1] | /1 must be 2
+        {"items":[{"const":1}],"additionalItems":{"const":2}} | [1,2] | [1,1] | /1 must be 2
+        {"contains":{"const":1},"minContains":2} | [1,2,1] | [1,2] | must have at least 2 items that match `contains`
+    "##;
+    for [schema, valid, invalid, error] in rows(table) {
+        assert_eq!(validate(schema, None, valid), "valid", "{schema}");
+        assert_eq!(validate(schema, None, invalid), error, "{schema}");
+    }
+}
+
+#[test]
+fn an_unchanged_field_selects_the_branch_and_old_data_blocks_no_update() {
+    let mode = |name: &str| json!({"properties": {"mode": {"const": name}}, "required": ["mode"]});
+    let limit = |maximum: u8| json!({"properties": {"x": {"maximum": maximum}}, "required": ["x"]});
+    let table = r#"
+        {} | {"mode":"a"} | true
+        {"mode":"a"} | {"mode":"a","x":7} | false
+        {"mode":"b"} | {"mode":"b","x":7} | true
+        {"mode":"b","x":7} | {"mode":"a","x":7} | false
+        {"mode":"a","x":99} | {"mode":"a","x":99,"y":1} | true
+        {"mode":"a","x":99} | {"mode":"a","x":98} | false
+        {"mode":"a","x":1} | {} | true
+    "#;
+    for schema in [
+        json!({"oneOf": [{"allOf": [mode("a"), limit(5)]}, {"allOf": [mode("b"), limit(9)]}]}),
+        json!({"if": mode("a"), "then": limit(5), "else": limit(9)}),
+    ] {
+        for [before, after, is_valid] in rows(table) {
+            let result = validate(&schema.to_string(), Some(before), after);
+            assert_eq!(
+                result == "valid",
+                is_valid == "true",
+                "{schema} {before} {after}: {result}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_unusable_schema_is_rejected_with_its_location() {
+    let table = r##"
+        {"maxLength":-1} | /maxLength | not negative
+        {"type":[]} | /type | must be one of
+        {"multipleOf":0} | /multipleOf | not a valid value
+        {"anyOf":[{"maxlength":1}]} | /anyOf/0/maxlength | `maxLength`
+        {"pattern":"(?=a)"} | /pattern | look-around
+        {"$ref":"other.json#/a"} | /$ref | not a location
+        {"$ref":"#/$defs/a","$defs":{"a":{"type":1}}} | /$defs/a/type | must be one of
+        {"$ref":"#/$defs/a","$defs":{"a":{"$ref":"#/$defs/a"}}} | /$defs/a | cycle
+    "##;
+    for [schema, pointer, cause] in rows(table) {
+        let error = check(&parse(schema), "").unwrap_err();
+        assert!(
+            error.pointer == pointer && error.detail.contains(cause),
+            "{error:?}"
+        );
+    }
+}
+
+#[test]
+fn exponential_references_end_in_an_error_even_inside_not() {
+    let level =
+        |next: usize| json!({"allOf": vec![json!({"$ref": format!("#/$defs/{next}")}); 10]});
+    let levels: Vec<Value> = (1..=12).map(level).chain([json!(true)]).collect();
+    let schema = json!({"not": {"$ref": "#/$defs/0"}, "$defs": levels});
+    assert!(validate(&schema.to_string(), None, "1").contains("too many steps"));
+}
+
+#[test]
+fn only_new_keywords_need_release_0_4() {
+    assert!(needs_0_4(&parse(r#"{"properties":{"a":{"pattern":"b"}}}"#)));
+    assert!(!needs_0_4(&parse(
+        r#"{"properties":{"pattern":{"title":"b"}}}"#
+    )));
+}
+
+#[test]
+fn a_version_that_release_0_3_accepted_blocks_no_edit() {
+    use crate::{configurations::spec::check_schema, json::members};
+
+    let spec = |versions: Value| {
+        let schema = json!({"properties": {"a": {"maxLength": 2.0}}});
+        members(&json!({"schema": schema, "versions": versions}).to_string()).unwrap()
+    };
+    let stored = spec(json!({"v1.0": {"a": "abc"}}));
+    assert!(check_schema(None, &stored).is_err());
+    for (text, is_valid) in [("ab", true), ("abc", false)] {
+        let wanted = spec(json!({"v1.0": {"a": "abc"}, "v1.1": {"a": text}}));
+        assert_eq!(check_schema(Some(&stored), &wanted).is_ok(), is_valid);
+    }
+}

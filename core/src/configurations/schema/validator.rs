@@ -1,0 +1,322 @@
+//! Walks a value and its schema within a work limit.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    sync::Arc,
+};
+
+use super::{Checked, PATTERN_SIZE_MAX, SchemaError, assertions::check_count, fail};
+use crate::{
+    json::{Json, JsonObject, truncate_for_display},
+    rules::Regex,
+};
+
+/// In the work units of rules: one unit copies one byte.
+const WORK_MAX: usize = 64 << 20;
+pub(super) const STEP_COST: usize = 64;
+/// Protects the stack. Only references can reach it.
+const DEPTH_MAX: usize = 128;
+const TOO_COSTLY: &str = "the validation needs too many steps: simplify the schema or the value";
+
+/// A value, and its state before an update.
+#[derive(Clone, Copy)]
+pub(super) struct Instance<'v> {
+    pub(super) value: &'v Json,
+    /// Set only if both are objects. No field of an existing object is required.
+    pub(super) before: Option<&'v Json>,
+    pub(super) skips_unchanged: bool,
+}
+
+impl<'v> Instance<'v> {
+    pub(super) const fn new(value: &'v Json) -> Self {
+        Self {
+            value,
+            before: None,
+            skips_unchanged: false,
+        }
+    }
+
+    pub(super) fn previous_field(self, name: &str) -> Option<&'v Json> {
+        self.before?.as_object()?.get(name)
+    }
+}
+
+/// All validations of one validator share its work limit. The schema must have passed [`super::check`].
+pub(crate) struct Validator<'s> {
+    pub(super) root: &'s Json,
+    /// Stays 0 after a limit is reached, so that `not` or `anyOf` cannot turn that into a success.
+    work_left: usize,
+    depth: usize,
+    patterns: BTreeMap<Arc<str>, Regex>,
+    /// A stack of the fields that matching schemas have covered, for `unevaluatedProperties`.
+    pub(super) evaluated: Vec<Arc<str>>,
+}
+
+impl<'s> Validator<'s> {
+    pub(crate) const fn new(root: &'s Json) -> Self {
+        Self {
+            root,
+            work_left: WORK_MAX,
+            depth: 0,
+            patterns: BTreeMap::new(),
+            evaluated: Vec::new(),
+        }
+    }
+
+    /// Validates only the parts of `value` that differ from `before`, so that old data blocks no
+    /// update. A null field is a removal and counts as missing.
+    pub(crate) fn validate(&mut self, before: Option<&Json>, value: &Json) -> Checked {
+        let result = self.change(self.root, before, value, true);
+        self.charge(0)?;
+        result
+    }
+
+    pub(super) fn charge(&mut self, cost: usize) -> Checked {
+        self.work_left = self.work_left.saturating_sub(cost);
+        if self.work_left == 0 {
+            return fail(TOO_COSTLY);
+        }
+        Ok(())
+    }
+
+    fn change(
+        &mut self,
+        schema: &Json,
+        before: Option<&Json>,
+        value: &Json,
+        skips_unchanged: bool,
+    ) -> Checked {
+        if skips_unchanged && self.sets_nothing(before, value) {
+            return Ok(());
+        }
+        let before =
+            before.filter(|before| matches!((before, value), (Json::Object(_), Json::Object(_))));
+        self.apply_apart(
+            schema,
+            Instance {
+                value,
+                before,
+                skips_unchanged,
+            },
+        )
+    }
+
+    fn sets_nothing(&mut self, before: Option<&Json>, value: &Json) -> bool {
+        match (before, value) {
+            (Some(Json::Object(before)), Json::Object(fields)) => {
+                fields.iter().all(|(name, value)| {
+                    self.charge(STEP_COST + name.len()).is_ok()
+                        && self.sets_nothing(before.get(name), value)
+                })
+            },
+            (before, value) => before.is_some_and(|before| self.is_same(before, value)),
+        }
+    }
+
+    /// Like [`Self::apply`], but marks no field as evaluated.
+    pub(super) fn apply_apart(&mut self, schema: &Json, instance: Instance<'_>) -> Checked {
+        let start = self.evaluated.len();
+        let result = self.apply(schema, instance);
+        self.evaluated.truncate(start);
+        result
+    }
+
+    pub(super) fn matches(&mut self, schema: &Json, value: &Json) -> bool {
+        self.apply_apart(schema, Instance::new(value)).is_ok()
+    }
+
+    pub(super) fn apply(&mut self, schema: &Json, instance: Instance<'_>) -> Checked {
+        self.charge(if self.depth < DEPTH_MAX {
+            4 * STEP_COST
+        } else {
+            WORK_MAX
+        })?;
+        if *schema == Json::Bool(false) {
+            return fail("the schema allows no value here");
+        }
+        let Json::Object(schema) = schema else {
+            return Ok(());
+        };
+
+        let start = self.evaluated.len();
+        self.depth += 1;
+        let result = self
+            .assertions(schema, instance.value)
+            .and_then(|()| self.applicators(schema, instance))
+            .and_then(|()| self.items(schema, instance.value))
+            .and_then(|()| self.fields(schema, instance, start));
+        self.depth -= 1;
+        if result.is_err() {
+            self.evaluated.truncate(start);
+        }
+        result
+    }
+
+    /// `start` is the length of `evaluated` before this schema.
+    fn fields(&mut self, schema: &JsonObject, instance: Instance<'_>, start: usize) -> Checked {
+        let Json::Object(fields) = instance.value else {
+            return Ok(());
+        };
+        let present = || fields.iter().filter(|(_, value)| **value != Json::Null);
+        self.charge(fields.iter().map(|(name, _)| STEP_COST + name.len()).sum())?;
+        if let Some(names) = schema.get("required") {
+            self.require(names, instance)?;
+        }
+        let before = instance.before.and_then(Json::as_object);
+        let min = schema.get("minProperties").filter(|_| before.is_none());
+        let max = schema
+            .get("maxProperties")
+            .filter(|_| before.is_none_or(|before| before.len() < fields.len()));
+        check_count(present().count(), min, max, "fields")?;
+
+        let unevaluated = schema.get("unevaluatedProperties");
+        let mut covered = BTreeSet::new();
+        if unevaluated.is_some() {
+            self.charge(STEP_COST * (self.evaluated.len() - start))?;
+            covered.extend(self.evaluated.iter().skip(start).cloned());
+        }
+        for (name, value) in present() {
+            let fallback = schema
+                .get("additionalProperties")
+                .or_else(|| unevaluated.filter(|_| !covered.contains(name)));
+            self.field(schema, fallback, instance, name, value)
+                .map_err(|error| error.in_field(name))?;
+        }
+        Ok(())
+    }
+
+    fn field(
+        &mut self,
+        schema: &JsonObject,
+        fallback: Option<&Json>,
+        parent: Instance<'_>,
+        name: &Arc<str>,
+        value: &Json,
+    ) -> Checked {
+        let before = parent.previous_field(name);
+        if let Some(names) = schema
+            .get("propertyNames")
+            .filter(|_| before.is_none() || !parent.skips_unchanged)
+        {
+            self.apply(names, Instance::new(&Json::Text(Arc::clone(name))))
+                .or_else(|error| fail(format!("invalid field name: {}", error.detail)))?;
+        }
+
+        let declared = schema
+            .get("properties")
+            .and_then(|all| all.as_object()?.get(name));
+        let mut subschemas: Vec<_> = declared.into_iter().collect();
+        if let Some(Json::Object(patterns)) = schema.get("patternProperties") {
+            for (pattern, subschema) in patterns.iter() {
+                if self.is_match(pattern, name)? {
+                    subschemas.push(subschema);
+                }
+            }
+        }
+        let is_forbidden = subschemas.is_empty() && fallback == Some(&Json::Bool(false));
+        if subschemas.is_empty() {
+            subschemas.extend(fallback);
+        }
+
+        for subschema in subschemas {
+            match self.change(subschema, before, value, parent.skips_unchanged) {
+                Err(_) if is_forbidden => return fail("the schema does not allow this field"),
+                result => result?,
+            }
+            self.evaluated.push(Arc::clone(name));
+        }
+        Ok(())
+    }
+
+    pub(super) fn require(&mut self, names: &Json, instance: Instance<'_>) -> Checked {
+        if instance.before.is_some() {
+            return Ok(());
+        }
+        for name in names.one_or_more().iter().filter_map(Json::as_str) {
+            self.charge(STEP_COST + name.len())?;
+            if !has_field(instance.value, name) {
+                return fail(format!("`{}` is missing", truncate_for_display(name)));
+            }
+        }
+        Ok(())
+    }
+
+    fn items(&mut self, schema: &JsonObject, value: &Json) -> Checked {
+        let Json::Array(items) = value else {
+            return Ok(());
+        };
+        self.charge(STEP_COST * items.len())?;
+        check_count(
+            items.len(),
+            schema.get("minItems"),
+            schema.get("maxItems"),
+            "items",
+        )?;
+
+        let (prefix, rest) = match schema.get("items") {
+            // The form of tuples before draft 2020-12.
+            Some(Json::Array(prefix)) => (prefix.as_slice(), schema.get("additionalItems")),
+            rest => (
+                schema
+                    .get("prefixItems")
+                    .map(Json::one_or_more)
+                    .unwrap_or_default(),
+                rest,
+            ),
+        };
+        let is_set = schema.get("uniqueItems") == Some(&Json::Bool(true));
+        for (index, item) in items.iter().enumerate() {
+            let locate = |error: SchemaError| error.in_field(&index.to_string());
+            if let Some(subschema) = prefix.get(index).or(rest) {
+                self.apply_apart(subschema, Instance::new(item))
+                    .map_err(locate)?;
+            }
+            if is_set
+                && items
+                    .iter()
+                    .take(index)
+                    .any(|earlier| self.is_same(earlier, item))
+            {
+                return fail("must differ from the other items").map_err(locate);
+            }
+            self.charge(0)?;
+        }
+        self.contains(schema, items)
+    }
+
+    fn contains(&mut self, schema: &JsonObject, items: &[Json]) -> Checked {
+        let Some(wanted) = schema.get("contains") else {
+            return Ok(());
+        };
+        let count = items
+            .iter()
+            .filter(|item| self.matches(wanted, item))
+            .count();
+        let one = Json::from(1);
+        let min = schema.get("minContains").unwrap_or(&one);
+        check_count(
+            count,
+            Some(min),
+            schema.get("maxContains"),
+            "items that match `contains`",
+        )
+    }
+
+    pub(super) fn is_match(&mut self, pattern: &Arc<str>, text: &str) -> Checked<bool> {
+        self.charge(STEP_COST + pattern.len())?;
+        let regex = match self.patterns.entry(Arc::clone(pattern)) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let regex = Regex::new(pattern, PATTERN_SIZE_MAX).map_err(SchemaError::new)?;
+                self.work_left = self.work_left.saturating_sub(4 * STEP_COST * regex.size());
+                entry.insert(regex)
+            },
+        };
+        Ok(regex.is_match(text, &mut self.work_left))
+    }
+}
+
+pub(super) fn has_field(value: &Json, name: &str) -> bool {
+    let field = value.as_object().and_then(|fields| fields.get(name));
+    !matches!(field, None | Some(Json::Null))
+}
