@@ -29,6 +29,8 @@ pub struct RequestContext {
     pub is_trusted: bool,
     /// The author of the changes that the request makes.
     pub author: Option<Author>,
+    /// One bit for each type of registry event that the owner adds to the change log.
+    pub registry_events: u8,
 }
 
 impl RequestContext {

@@ -22,7 +22,10 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
     let mut node = Node::start();
     // The first request hangs, so no record is delivered before the kill.
     let hook = Receiver::start(|_, earlier| (earlier > 0).then_some((200, "")));
-    let topics = ["$aws/things/+/shadow/update/documents"];
+    let topics = [
+        "$aws/things/+/shadow/update/documents",
+        "$aws/events/thing/#",
+    ];
     let sink = json!({"spec": {"type": "webhook", "url": hook.url("/"), "topics": topics}});
     let headers = [("content-type", "application/json")];
     node.http(
@@ -39,12 +42,23 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
     set(&node, "lamp", 1);
     let (last_id, _) = events.next_for_device("lamp");
     set(&node, "lamp", 2);
+    node.http(
+        "PUT",
+        "/api/v1/settings/events",
+        &headers,
+        br#"{"spec":{"thing":true}}"#,
+    );
+    node.http("PUT", "/api/v1/devices/lamp", &headers, b"{}");
     hook.wait_for("/", 1);
     node.kill();
     fs::remove_dir_all(node.folder().join("data/state/spool")).unwrap();
     node.restart();
 
-    let requests = hook.wait_for("/", 3);
+    let requests = hook.wait_for("/", 4);
+    assert_eq!(
+        requests[3].json()["data"]["payload"]["operation"],
+        "CREATED"
+    );
     assert_eq!(requests[0].json()["id"], requests[1].json()["id"]);
     assert_eq!(
         requests[2].json()["data"]["payload"]["current"]["version"],

@@ -55,6 +55,17 @@ fn shadow(node: &Node, device: &str, name: &str) -> Value {
     node.get(&format!("/api/v1/devices/{device}/shadows/{name}"))
 }
 
+/// Adds a schema that the current values violate, which must not block a return to them.
+fn restrict(node: &Node, device: &str, shadow: &str, properties: &Value) {
+    let spec = json!({"shadows": {shadow: {"desired": {"properties": properties}}}});
+    put(node, "types/strict", &json!({ "spec": spec }));
+    put(
+        node,
+        &format!("devices/{device}"),
+        &json!({"type": "strict"}),
+    );
+}
+
 #[test]
 fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
     let node = Node::start();
@@ -65,6 +76,11 @@ fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
         &json!({"spec": {"active": "v1.0", "versions": versions}}),
     );
     put(&node, "devices/pump", &json!({}));
+    eventually("the pump has its first configuration", || {
+        (shadow(&node, "pump", "config/versions")["items"][0]["desired"]["rpm"] == 900)
+            .then_some(())
+    });
+    restrict(&node, "pump", "config", &json!({"rpm": {"minimum": 1000}}));
     let targets = json!({"devices": ["pump"]});
     let action = json!({"configuration": {"name": "pumps", "version": "v1.1"}});
     start(
@@ -151,6 +167,12 @@ fn a_rollback_restores_the_reported_value_of_a_device_that_clears_desired() {
     wait_for_execution(&node, "late", "lamp", "in_progress");
     report(r#"{"desired":null,"reported":{"hours":[17.0,21.0]}}"#);
     wait_for_execution(&node, "late", "lamp", "succeeded");
+    restrict(
+        &node,
+        "lamp",
+        "$classic",
+        &json!({"hours": {"minItems": 2}}),
+    );
     ctl(&node, &["rollout", "rollback", "late"], 0);
     eventually("the old value is desired", || {
         (shadow(&node, "lamp", "$classic")["desired"]["hours"] == json!([6])).then_some(())
@@ -158,6 +180,13 @@ fn a_rollback_restores_the_reported_value_of_a_device_that_clears_desired() {
     wait_for_execution(&node, "late", "lamp", "reverting");
     report(r#"{"reported":{"hours":[6]}}"#);
     wait_for_execution(&node, "late", "lamp", "reverted");
+
+    let rollback = shadow(&node, "lamp", "$classic/versions")["items"][0].take();
+    assert_eq!(
+        rollback["author"],
+        json!({"kind": "rollout", "name": "late"})
+    );
+    assert_eq!(rollback["warning"]["pointer"], "/hours");
 }
 
 #[test]

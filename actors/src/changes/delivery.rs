@@ -17,7 +17,8 @@ use tokio::{
 };
 use umbel_core::{
     changes::{ChangeRecord, Consumer, LoggedMessage, RecordId},
-    ids::Term,
+    device::DeviceRecord,
+    ids::{ClientId, Term},
     message::Message,
     supervision::restarting,
 };
@@ -68,6 +69,20 @@ pub trait Consumers: Send + Sync + 'static {
 
     /// Counts messages that left the log before the consumer had read them.
     fn record_loss(&self, consumer: &Consumer, messages: u64);
+
+    /// Counts a rule's shadow request that a contract has rejected.
+    fn record_rejection(&self, _rule: &str, _device: &ClientId, _error: &str) {}
+
+    /// Builds the registry events of an edit. `types` comes from the request's context.
+    fn registry_events(
+        &self,
+        _types: u8,
+        _device: &ClientId,
+        _before: Option<&DeviceRecord>,
+        _after: Option<&DeviceRecord>,
+    ) -> Vec<Message> {
+        Vec::new()
+    }
 }
 
 /// A consumer's offsets in one shard.
@@ -385,6 +400,10 @@ impl LocalFleet {
     /// Only the first call has an effect. Until then, sinks and rules get changes from the broker.
     pub fn attach_change_consumers(&self, consumers: Arc<dyn Consumers>) {
         self.common.change_consumers.get_or_init(|| consumers);
+    }
+
+    pub fn has_change_consumers(&self) -> bool {
+        self.common.change_consumers.get().is_some()
     }
 
     /// Waits until sinks and rules have confirmed all changes, so that no other owner repeats them.

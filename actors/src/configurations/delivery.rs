@@ -15,7 +15,7 @@ use tokio::{
 use tracing::debug;
 use umbel_core::{
     catalog::Resources,
-    changes::{Author, AuthorKind},
+    changes::Author,
     configurations::{
         ConfigAction, ConfigPlan, ConfigShadow, EffectiveConfig, EffectiveConfigError,
         IssuedHashes, REPUBLISH_DELTA, has_no_overrides, plan_shadow_update,
@@ -211,14 +211,19 @@ impl Distributor {
             Ok(DeviceAction::Keep(standing)) => shard
                 .configured
                 .set_state(slot.configuration_state(), standing),
-            Ok(DeviceAction::Update(device, request, obsolete)) => {
+            Ok(DeviceAction::Update {
+                device,
+                request,
+                obsolete,
+                is_restored,
+            }) => {
                 shard
                     .configured
                     .set_state(slot.configuration_state(), SyncState::Pending);
                 self.throttle().await;
                 let fleet = self.fleet.clone();
                 self.under_way.spawn(async move {
-                    let author = Author::new(AuthorKind::System, "configuration");
+                    let author = Author::configuration(is_restored);
                     let update = fleet.call_shadow(&device, request, None);
                     let reply = caller::with_author(author, update).await;
                     if let (Ok(Reply::Accepted(_)), Some(obsolete)) = (&reply, obsolete) {
@@ -286,7 +291,12 @@ impl Distributor {
                 payload,
                 origin: Origin::Http,
             };
-            DeviceAction::Update(device, request, obsolete)
+            DeviceAction::Update {
+                device,
+                request,
+                obsolete,
+                is_restored: wanted.is_restored(&held),
+            }
         };
         // The previous owner may have failed between the commit and the publish.
         let may_be_untold =
@@ -407,7 +417,12 @@ impl Distributor {
 
 enum DeviceAction {
     Keep(SyncState),
-    Update(DeviceId, Request, Option<Obsolete>),
+    Update {
+        device: DeviceId,
+        request: Request,
+        obsolete: Option<Obsolete>,
+        is_restored: bool,
+    },
     /// Record on the device why it cannot be configured.
     ReportError(SyncState, String),
 }

@@ -320,3 +320,23 @@ async fn a_corrected_contract_resumes_the_delivery() {
     limit_interval(30);
     eventually("the device is configured", || world.label("a").is_some()).await;
 }
+
+#[tokio::test]
+async fn a_contract_does_not_block_the_return_to_an_earlier_configuration() {
+    let world = Fixture::new(fast_config()).await;
+    world.create_device("a", r#"{"type":"camera"}"#).await;
+    let _task = spawn_configuration_task(&world.router);
+    let contract =
+        r#"{"shadows":{"config":{"desired":{"properties":{"interval":{"minimum":60}}}}}}"#;
+    let types = configurations(1, &[("camera", contract)]);
+
+    for (revision, spec, label) in [
+        (1, CAMERAS, "v1.0"),
+        (2, NEXT, "v1.1"),
+        (3, CAMERAS, "v1.0"),
+    ] {
+        world.set_configurations(revision, &[("cameras", spec)]);
+        eventually(label, || world.label("a").as_deref() == Some(label)).await;
+        world.router.local().adopt_contracts(|| types.clone());
+    }
+}

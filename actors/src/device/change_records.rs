@@ -19,7 +19,12 @@ impl CommandContext<'_> {
         decision: &mut device::Change,
         author: &Author,
     ) -> Result<Vec<ChangeRecord>, Refused> {
+        let registry_events = self.registry_events(before, &decision.record)?;
         if !self.shard.logs_changes(self.term)? {
+            // The gateway has its log enabled, so its own copies skip sinks and rules.
+            decision
+                .effects
+                .extend(registry_events.into_iter().map(Effect::Publish));
             return Ok(Vec::new());
         }
         let mut messages = Vec::new();
@@ -40,24 +45,50 @@ impl CommandContext<'_> {
             RecordChange::Keep | RecordChange::Remove => before,
         };
         let device = record.filter(|record| record.kind == Kind::Device);
-        let changes = Change::list(
-            before,
-            writes,
-            !messages.is_empty(),
-            at,
-            &common.config.rules.flapping,
-        );
+        let needs_record = !messages.is_empty();
+        for mut event in registry_events {
+            messages.extend(self.divert_to_log(&mut event));
+        }
 
-        let records = changes.into_iter().map(|change| ChangeRecord {
-            at,
-            client: self.slot.id().clone(),
-            device_created_at: device.map(|device| device.created_at),
-            device_revision: device.map_or(0, |device| device.revision),
-            author: author.clone(),
-            change,
-            messages: std::mem::take(&mut messages),
+        let mut records = Vec::with_capacity(1);
+        let flapping = &common.config.rules.flapping;
+        Change::for_each(before, writes, needs_record, at, flapping, |change| {
+            records.push(ChangeRecord {
+                at,
+                client: self.slot.id().clone(),
+                device_created_at: device.map(|device| device.created_at),
+                device_revision: device.map_or(0, |device| device.revision),
+                author: author.clone(),
+                change,
+                messages: std::mem::take(&mut messages),
+            });
         });
-        Ok(records.collect())
+        Ok(records)
+    }
+
+    /// Builds the events for sinks and rules. The gateway publishes them to subscribers.
+    fn registry_events(
+        &self,
+        before: Option<&DeviceRecord>,
+        change: &RecordChange,
+    ) -> Result<Vec<Message>, Refused> {
+        if self.registry_events == 0 {
+            return Ok(Vec::new());
+        }
+        let after = match change {
+            RecordChange::Keep => return Ok(Vec::new()),
+            RecordChange::Put(next) => Some(next.as_ref()),
+            RecordChange::Remove => None,
+        };
+        // The gateway retries until this node has started.
+        let consumers = self
+            .shard
+            .common
+            .change_consumers
+            .get()
+            .ok_or(Refused::NotOwner)?;
+        let before = before.filter(|record| record.kind == Kind::Device);
+        Ok(consumers.registry_events(self.registry_events, self.slot.id(), before, after))
     }
 
     /// Returns `None` unless the message announces a change and a sink or a rule selects it.

@@ -55,6 +55,7 @@ pub(crate) async fn decide(
         asker,
         is_trusted: context.is_trusted,
         caller: context.author.as_ref(),
+        registry_events: context.registry_events,
         term: shard.term_for(slot.id())?,
         received: None,
     };
@@ -101,6 +102,8 @@ pub(super) struct CommandContext<'a> {
     pub(super) is_trusted: bool,
     /// The user or the component that sent the command. See [`Author::of`].
     pub(super) caller: Option<&'a Author>,
+    /// See [`RequestContext::registry_events`].
+    pub(super) registry_events: u8,
     pub(super) term: Term,
     /// The item received over a site link, while it is being applied.
     pub(super) received: Option<&'a Received>,

@@ -8,8 +8,8 @@ use umbel_core::{
     },
     cluster::Release,
     contracts::{ShadowWrite, Verdict, Violation},
-    device::{Change, DeviceRecord, Input, Kind, Mirror, RecordChange},
-    shadow::{Request, Shadow, ShadowKind},
+    device::{Change, DeviceRecord, Effect, Input, Kind, Mirror, RecordChange, Reply},
+    shadow::{self, Request, Shadow, ShadowKind},
     time::Timestamp,
 };
 use umbel_storage::Write;
@@ -97,10 +97,7 @@ impl CommandContext<'_> {
             let request = shadow_request(&input).cloned();
             let write = ShadowWrite {
                 device: &device,
-                // After a rejected rollback, the device would still get the aborted change.
-                request: request
-                    .as_ref()
-                    .filter(|_| author.kind != AuthorKind::Rollback),
+                request: request.as_ref().filter(|_| !author.is_never_rejected()),
                 before: &before,
                 is_configuration: rules.configuration.is_config_shadow(kind),
                 is_from_device: request
@@ -114,12 +111,27 @@ impl CommandContext<'_> {
             let (outcome, warning) = match contract.enforce(&write, &mut change) {
                 Verdict::Accepted => return (change, None),
                 Verdict::Warned(violation) => ("warned", Some(violation)),
-                Verdict::Rejected => ("rejected", None),
+                Verdict::Rejected => {
+                    self.count_rule_failure(author, &change);
+                    ("rejected", None)
+                },
             };
             counter!(CONTRACT_VIOLATIONS, "outcome" => outcome).increment(1);
             return (change, warning);
         }
         (self.run_machine(input, record, &rules, now), None)
+    }
+
+    /// A rule does not read the response to its shadow request.
+    fn count_rule_failure(&self, author: &Author, rejection: &Change) {
+        for effect in &rejection.effects {
+            if author.kind == AuthorKind::Rule
+                && let Effect::Reply(Reply::Shadow(shadow::Reply::Rejected(rejection))) = effect
+                && let Some(consumers) = self.shard.common.change_consumers.get()
+            {
+                consumers.record_rejection(&author.name, self.slot.id(), &rejection.error.message);
+            }
+        }
     }
 
     fn record_edit(

@@ -52,7 +52,7 @@ impl Inner {
             && request.is_write();
         let is_needed = context.id.is_some()
             || (context.is_trusted && has_quota)
-            || (context.author.is_some() && is_logged);
+            || ((context.author.is_some() || context.registry_events != 0) && is_logged);
         if !is_needed || !self.supports::<Box<WithContext>>() {
             return self.peers.call(node, request, timeout);
         }
@@ -107,13 +107,13 @@ mod tests {
 
     #[test]
     fn the_envelope_keeps_its_bytes() {
-        // The format, the envelope's tag, the ID `a`, the trust flag, no author, and a read of the client `d`.
-        let bytes = [1, 38, 1, 1, b'a', 1, 0, 6, 1, b'd'];
+        // The format, the envelope's tag, the ID `a`, the trust flag, no author, no events, and a read of the client `d`.
+        let bytes = [1, 38, 1, 1, b'a', 1, 0, 0, 6, 1, b'd'];
         let envelope = Box::new(WithContext {
             context: RequestContext {
                 id: Some("a".into()),
                 is_trusted: true,
-                author: None,
+                ..RequestContext::default()
             },
             request: GetClient {
                 client: client("d"),

@@ -277,13 +277,14 @@ async fn a_type_can_omit_metadata_from_every_message() {
 }
 
 #[tokio::test]
-async fn a_scoped_reader_sees_nothing_from_before_a_move() {
+async fn a_scoped_reader_sees_only_the_values_that_it_replaced_from_before_a_move() {
     let world = Box::pin(with_contract(json!({}))).await;
-    let visible = async || {
+    let visible = async |reader: &str| {
         let mut history = history(&world.router).await;
         history.restrict(
             &client("d"),
             &AccessScope::Devices(Query::parse("site:b").unwrap()),
+            Some(&Author::new(AuthorKind::App, reader)),
         );
         history.into_revisions()
     };
@@ -295,14 +296,19 @@ async fn a_scoped_reader_sees_nothing_from_before_a_move() {
     )
     .await
     .unwrap();
-    assert_eq!(visible().await.len(), 0);
+    assert_eq!(visible("tester").await.len(), 0);
 
     send(&world.router, json!({"desired": {"key": "b", "pin": null}})).await;
     send(&world.router, json!({"desired": {"key": "c"}})).await;
-    let revisions = visible().await;
+    let revisions = visible("other").await;
     assert_eq!(revisions.len(), 2);
     assert_eq!(revisions[1].changes.len(), 1);
     assert_eq!(revisions[1].changes[0].before, None);
+    assert!(revisions[1].hides_before);
+
+    let own = visible("tester").await;
+    assert_eq!(own[1].changes[0].before, Some(Json::Text("a".into())));
+    assert_eq!(own[2].version, 1);
 }
 
 #[test]
@@ -390,4 +396,58 @@ async fn a_schema_rejects_a_rollout_but_not_its_rollback() {
         caller::with_author(Author::new(kind, "heat"), write).await;
         assert_eq!(progress(&world.router).await.len(), changes);
     }
+}
+
+#[tokio::test]
+async fn changes_by_the_device_do_not_evict_those_of_an_app() {
+    let world = Fixture::new(fast_config()).await;
+    send(&world.router, json!({"desired": {"a": 0}})).await;
+    for value in 1..30 {
+        let write = Box::pin(send(
+            &world.router,
+            json!({"desired": {"a": value, "b": 1}}),
+        ));
+        caller::with_author(Author::new(AuthorKind::Device, "d"), write).await;
+    }
+
+    let history = history(&world.router).await;
+    assert_eq!(history.dropped, 10);
+    let oldest = history.into_revisions().remove(19);
+    assert_eq!(Json::Object(oldest.desired).to_text(), r#"{"a":0}"#);
+    assert_eq!(oldest.entry.unwrap().edit.author.kind, AuthorKind::App);
+}
+
+#[tokio::test]
+async fn only_the_device_or_its_site_deletes_a_reserved_report() {
+    use AuthorKind::{App, Device, Rollout, Rule, Site, User};
+
+    for kind in [User, App, Rule, Rollout, Device, Site] {
+        let world = Box::pin(with_contract(json!({"reported_by": "device"}))).await;
+        let report = Box::pin(send(&world.router, json!({"reported": {"a": 1}})));
+        caller::with_author(Author::new(Device, "d"), report).await;
+
+        let delete = Box::pin(world.shadow("d", request(Verb::Delete, "")));
+        let reply = caller::with_author(Author::new(kind, "d"), delete)
+            .await
+            .unwrap();
+        assert_eq!(
+            matches!(reply, shadow::Reply::Accepted(_)),
+            matches!(kind, Device | Site),
+            "{kind:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_import_cannot_write_a_reserved_report() {
+    let world = Box::pin(with_contract(json!({"reported_by": "device"}))).await;
+    let import = Request {
+        origin: Origin::Import,
+        ..request(
+            Verb::Update,
+            r#"{"state":{"reported":{"a":1}},"version":7}"#,
+        )
+    };
+    let reply = world.shadow("d", import).await.unwrap();
+    assert!(matches!(reply, shadow::Reply::Rejected(rejection) if rejection.error.code == 403));
 }

@@ -17,7 +17,7 @@ use crate::{
 /// Time for which an aborted rollout alerts. The state is final, so the alert would otherwise never
 /// resolve.
 const ABORT_ALERT_WINDOW: Duration = Duration::from_hours(24);
-/// Time for which a sink alerts after it dropped a record.
+/// Time for which a sink or a rule alerts after it dropped a record.
 const DROP_ALERT_WINDOW: Duration = Duration::from_mins(10);
 /// Maximum characters in a summary, which may quote external text.
 const SUMMARY_MAX: usize = 400;
@@ -178,6 +178,18 @@ impl Finding {
             },
         };
         Self::new(name, level, &summary)
+    }
+
+    /// The latest loss of changes by a rule, as a separate group of the rule for nodes.
+    pub fn for_rule_loss(rule: Option<&str>, age: Duration) -> Self {
+        if age >= DROP_ALERT_WINDOW {
+            return Self::new("rules", Level::Clear, "rules keep up with the change log");
+        }
+        let rule = rule.map_or_else(|| "a rule".to_owned(), |name| format!("rule {name}"));
+        let summary = format!(
+            "{rule} fell behind the change log and lost messages: make the rule cheaper, or raise `changes.max_size`"
+        );
+        Self::new("rules", Level::Breached, &summary)
     }
 
     /// Evaluates a sink, which may lag by up to `max_lag`.

@@ -33,6 +33,8 @@ pub enum AuthorKind {
     Bridge,
     /// A rollout that withdraws or rolls back its change.
     Rollback,
+    /// Umbel itself, when it delivers a configuration that the device had before.
+    Restore,
 }
 
 impl AuthorKind {
@@ -45,7 +47,7 @@ impl AuthorKind {
             Self::Rule => "rule",
             Self::Rollout | Self::Rollback => "rollout",
             Self::Site => "site",
-            Self::System => "system",
+            Self::System | Self::Restore => "system",
         }
     }
 }
@@ -61,6 +63,24 @@ impl Author {
     /// The author of the state that a profile derives without a message, such as `connected`.
     pub fn profile() -> Self {
         Self::new(AuthorKind::System, "profile")
+    }
+
+    pub fn configuration(is_restored: bool) -> Self {
+        let kind = if is_restored {
+            AuthorKind::Restore
+        } else {
+            AuthorKind::System
+        };
+        Self::new(kind, "configuration")
+    }
+
+    /// After a rejected rollback, the device would still get the aborted change. The other end of a
+    /// site link has already committed its change.
+    pub const fn is_never_rejected(&self) -> bool {
+        matches!(
+            self.kind,
+            AuthorKind::Rollback | AuthorKind::Restore | AuthorKind::Site
+        )
     }
 
     /// Attributes an input of `client`. `caller` is the user or the component that sent it, if known.
@@ -101,14 +121,12 @@ impl Author {
         author.unwrap_or_else(|| Self::new(AuthorKind::System, "umbel"))
     }
 
-    /// Whether a shadow request carries the device's own state. A rule or a profile may have converted
-    /// it, and an import copies it from AWS.
+    /// Whether a shadow request carries the device's own state. A rule or a profile may have converted it.
     pub fn reports_for(&self, device: &DeviceId, origin: &Origin) -> bool {
         if let Origin::Rule { cause, .. } = origin {
             return cause.origin.as_ref().map(ClientId::as_str) == Some(device.as_str());
         }
-        *origin == Origin::Import
-            || (self.kind == AuthorKind::Device && *self.name == *device.as_str())
+        (self.kind == AuthorKind::Device && *self.name == *device.as_str())
             || self.kind == AuthorKind::Bridge
             || *self == Self::profile()
     }
@@ -118,7 +136,10 @@ impl Author {
             Kind::Device => AuthorKind::Device,
             Kind::App => AuthorKind::App,
         };
-        Self::new(kind, client.as_str())
+        Self {
+            kind,
+            name: client.shared_text(),
+        }
     }
 
     fn rule(origin: &Origin) -> Option<Self> {

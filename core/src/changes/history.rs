@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Author, Registration, visibility::covers};
+use super::{Author, AuthorKind, Registration, visibility::covers};
 use crate::{
     access::AccessScope,
     contracts::Violation,
@@ -75,6 +75,8 @@ pub struct Revision {
     pub version: u64,
     pub desired: JsonObject,
     pub changes: Vec<FieldChange>,
+    /// `changes` lacks the old values and the removed fields.
+    pub hides_before: bool,
     /// `None` for the state before the oldest entry.
     pub entry: Option<Entry>,
 }
@@ -118,7 +120,10 @@ impl History {
     }
 
     /// Hides the latest change that was made while the device was outside `scope`, and all older ones.
-    pub fn restrict(&mut self, client: &ClientId, scope: &AccessScope) {
+    ///
+    /// The next change may have wiped a previous customer's values. Only its author, who could read
+    /// them, sees the state before it.
+    pub fn restrict(&mut self, client: &ClientId, scope: &AccessScope, reader: Option<&Author>) {
         let is_outside = |entry: &Entry| {
             entry.registration.as_ref().is_some_and(|registration| {
                 let device = DeviceRecord {
@@ -131,8 +136,12 @@ impl History {
         };
         if let Some(visible) = self.entries.iter().position(is_outside) {
             self.dropped += (self.entries.len() - visible) as u64;
+            self.base_version = self.entries.get(visible).map_or(0, |hidden| hidden.version);
             self.entries.truncate(visible);
-            self.hides_base = true;
+            self.hides_base = self
+                .entries
+                .back()
+                .is_none_or(|first| Some(&first.edit.author) != reader);
         }
     }
 
@@ -179,6 +188,9 @@ impl History {
 
     /// Evicts the oldest entries that exceed the count or the size limit.
     pub fn trim(&mut self, entries_max: usize) {
+        while self.is_over_limit(entries_max) && self.merge_device_entries().is_some() {
+            self.dropped += 1;
+        }
         while self.is_over_limit(entries_max)
             && let Some(oldest) = self.entries.pop_back()
         {
@@ -186,6 +198,29 @@ impl History {
             self.hides_base = false;
             self.dropped += 1;
         }
+    }
+
+    /// Merges two successive changes by the device, so that they do not evict another author's change.
+    fn merge_device_entries(&mut self) -> Option<()> {
+        let is_own = |entry: &Entry| entry.edit.author.kind == AuthorKind::Device;
+        let protected = self.entries.iter().rposition(|entry| !is_own(entry))?;
+        let entries = self.entries.make_contiguous().get(..protected)?;
+        let index = entries.windows(2).rposition(|pair| {
+            pair.iter().all(is_own)
+                && pair
+                    .last()
+                    .is_some_and(|older| older.registration.is_none())
+        })?;
+
+        let undo = |state: JsonObject, entry: &Entry| {
+            apply_merge_patch(&state, &members(&entry.undo).unwrap_or_default())
+        };
+        let latest = members(self.desired.as_deref().unwrap_or("{}")).ok()?;
+        let after = entries.iter().take(index).fold(latest, undo);
+        let before = entries.iter().skip(index).take(2).fold(after.clone(), undo);
+
+        self.entries.get_mut(index)?.undo = Json::Object(difference(&after, &before)).to_text();
+        self.entries.remove(index + 1).map(drop)
     }
 
     fn is_over_limit(&self, entries_max: usize) -> bool {
@@ -218,7 +253,7 @@ impl History {
             .any(|entry| entry.pending_values().is_some())
     }
 
-    /// Lists the states, newest first. Ends with the state before the oldest entry, unless that is empty or hidden.
+    /// Lists the states, newest first. Ends with the state before the oldest entry, unless that is hidden or the initial empty one.
     pub fn into_revisions(self) -> Vec<Revision> {
         let parse = |json: &str| members(json).unwrap_or_default();
         let mut desired = self.desired.as_deref().map(parse).unwrap_or_default();
@@ -228,6 +263,7 @@ impl History {
             revisions.push(Revision {
                 version: entry.version,
                 changes: field_changes(&before, &desired),
+                hides_before: false,
                 desired,
                 entry: Some(entry),
             });
@@ -236,16 +272,18 @@ impl History {
 
         if self.hides_base {
             if let Some(oldest) = revisions.last_mut() {
+                oldest.hides_before = true;
                 oldest.changes.retain_mut(|change| {
                     change.before = None;
                     change.after.is_some()
                 });
             }
-        } else if !desired.is_empty() {
+        } else if !desired.is_empty() || (self.dropped > 0 && !revisions.is_empty()) {
             revisions.push(Revision {
                 version: self.base_version,
                 desired,
                 changes: Vec::new(),
+                hides_before: false,
                 entry: None,
             });
         }

@@ -10,7 +10,7 @@ use crate::{
     device::{Attributes, DeviceRecord, FlappingRule, Presence, Reason, RecordWrite},
     ids::{ClientId, Name, SessionEpoch},
     message::{Cause, Message, Qos},
-    shadow::{ShadowKind, StoredShadow},
+    shadow::{ShadowKind, StoredDocument, StoredSection, StoredShadow},
     time::Timestamp,
 };
 
@@ -37,6 +37,7 @@ pub struct ChangeRecord {
 pub enum Change {
     Shadow {
         kind: ShadowKind,
+        /// Has no timestamps of fields.
         stored: StoredShadow,
     },
     Presence {
@@ -74,39 +75,42 @@ impl Registration {
 }
 
 impl Change {
-    /// Lists the changes that `writes` make. `has_messages` ensures a record that can hold them.
-    pub fn list(
+    /// Visits the changes that `writes` make. `needs_record` ensures one that can hold messages.
+    pub fn for_each(
         before: Option<&DeviceRecord>,
         writes: &[RecordWrite],
-        has_messages: bool,
+        mut needs_record: bool,
         now: Timestamp,
         flapping: &FlappingRule,
-    ) -> Vec<Self> {
-        let mut changes = Vec::with_capacity(1);
+        mut visit: impl FnMut(Self),
+    ) {
         for write in writes {
-            match write {
-                RecordWrite::Shadow { kind, stored } => changes.push(Self::Shadow {
+            let change = match write {
+                RecordWrite::Shadow { kind, stored } => Some(Self::Shadow {
                     kind: kind.clone(),
-                    stored: stored.clone(),
+                    stored: without_timestamps(stored),
                 }),
                 RecordWrite::Record(next) => {
-                    if next.has_other_presence(before) || (has_messages && changes.is_empty()) {
-                        changes.push(Self::Presence {
+                    if std::mem::take(&mut needs_record) || next.has_other_presence(before) {
+                        visit(Self::Presence {
                             presence: next.presence,
                             reason: next.reason,
                             epoch: next.epoch,
                             is_flapping: next.is_flapping(now, flapping),
                         });
                     }
-                    changes.extend(Self::of_attributes(before, next));
+                    Self::of_attributes(before, next)
                 },
-                RecordWrite::RemoveRecord => changes.extend(before.map(|before| Self::Deleted {
+                RecordWrite::RemoveRecord => before.map(|before| Self::Deleted {
                     previous: Registration::boxed(before),
-                })),
-                RecordWrite::RemoveShadow { .. } | RecordWrite::DropSessionRows => {},
+                }),
+                RecordWrite::RemoveShadow { .. } | RecordWrite::DropSessionRows => None,
+            };
+            if let Some(change) = change {
+                needs_record = false;
+                visit(change);
             }
         }
-        changes
     }
 
     fn of_attributes(before: Option<&DeviceRecord>, next: &DeviceRecord) -> Option<Self> {
@@ -119,6 +123,21 @@ impl Change {
             current: Registration::boxed(next),
             previous: before.map(Registration::boxed),
         })
+    }
+}
+
+/// No reader of the log gets `metadata`, and each timestamp would take five bytes.
+fn without_timestamps(stored: &StoredShadow) -> StoredShadow {
+    let values = |section: &StoredSection| StoredSection {
+        state: section.state.clone(),
+        stamps: Vec::new(),
+    };
+    StoredShadow {
+        document: stored.document.as_ref().map(|document| StoredDocument {
+            desired: document.desired.as_ref().map(values),
+            reported: document.reported.as_ref().map(values),
+        }),
+        ..*stored
     }
 }
 
@@ -184,5 +203,6 @@ pub fn is_change_message(message: &Message) -> bool {
     let topic = &message.topic;
     message.payload.len() <= MESSAGE_BYTES_MAX
         && (topic.starts_with("$aws/events/presence/")
+            || topic.starts_with("$aws/events/thing")
             || SHADOW_SUFFIXES.iter().any(|suffix| topic.ends_with(suffix)))
 }

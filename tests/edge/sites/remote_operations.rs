@@ -177,6 +177,11 @@ fn an_aborted_change_is_not_canceled_before_the_site_has_withdrawn_it() {
         desired(cloud).is_null().then_some(())
     });
     assert_eq!([status(), desired(site)], ["reverting", "night"]);
+    let history = get(site, &(super::shadow("box") + "/versions"));
+    assert_eq!(
+        history["items"][0]["author"],
+        json!({"kind": "site", "name": "$cloud"})
+    );
     pair.line.restore();
     pair.sync();
     eventually("the execution is canceled", || {

@@ -100,7 +100,7 @@ async fn the_request_context_is_sent_only_when_all_nodes_support_it() {
         let context = RequestContext {
             id: None,
             is_trusted,
-            author: None,
+            ..RequestContext::default()
         };
         context.scope(update(&net, 1, "d")).await.expect("served");
         assert_eq!(net.rpc_count("with_context"), sent);

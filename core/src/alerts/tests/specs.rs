@@ -150,3 +150,13 @@ fn email_requires_valid_addresses_and_tls_for_passwords() {
         );
     }
 }
+
+#[test]
+fn a_rule_that_lost_changes_alerts_for_ten_minutes() {
+    let finding = |minutes| Finding::for_rule_loss(Some("copy"), Duration::from_mins(minutes));
+    assert_eq!(
+        [finding(9).level, finding(10).level],
+        [Level::Breached, Level::Clear]
+    );
+    assert!(finding(9).evidence.summary.contains("rule copy"));
+}

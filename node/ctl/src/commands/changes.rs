@@ -44,6 +44,7 @@ pub(super) async fn run(
     let start = args.cursor.as_deref().unwrap_or(start);
     // The first request does not wait, so that every retry has a real cursor.
     let mut document = fetch(client, start, args.limit, 0).await?;
+    let mut has_header = false;
     loop {
         let page = Value::from(document.clone());
         let cursor = field(&page, "/cursor");
@@ -56,7 +57,7 @@ pub(super) async fn run(
             ));
         }
 
-        let out = show(&document, &page, style);
+        let mut out = show(&document, &page, style);
         if !args.follow {
             let note = if page.get("more") == Some(&Value::Bool(true)) {
                 format!("there are more changes: continue with --cursor {cursor}\n")
@@ -66,6 +67,9 @@ pub(super) async fn run(
             return Ok(CommandOutput { out, note });
         }
         if items(&page, "items").next().is_some() {
+            if std::mem::replace(&mut has_header, true) && !style.is_structured() {
+                out = out.split_inclusive('\n').skip(1).collect();
+            }
             let out = style.convert_next(out);
             let out = escape_output(&out, stdout().is_terminal());
             if stdout().write_all(out.as_bytes()).is_err() {

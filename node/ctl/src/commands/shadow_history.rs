@@ -230,11 +230,16 @@ fn describe(version: &Json) -> Vec<String> {
         return vec![format!("earlier state: {}", value(version, "desired"))];
     }
 
+    let is_hidden = field(version, "before_hidden").is_some();
     let changes = list(version, "changes").iter().map(|change| {
         format!(
             "{}: {} -> {}",
             string(change, "pointer"),
-            value(change, "before"),
+            if is_hidden {
+                "(hidden)".to_owned()
+            } else {
+                value(change, "before")
+            },
             value(change, "after")
         )
     });
@@ -286,6 +291,16 @@ mod tests {
     use umbel_core::json::members;
 
     use super::*;
+
+    #[test]
+    fn a_hidden_value_is_not_shown_as_unset() {
+        let version =
+            r#"{"author":{},"before_hidden":true,"changes":[{"pointer":"/a","after":2}]}"#;
+        assert_eq!(
+            describe(&Json::Object(members(version).unwrap())),
+            ["/a: (hidden) -> 2"]
+        );
+    }
 
     #[test]
     fn a_removal_of_hidden_values_has_a_row() {

@@ -9,9 +9,10 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use umbel_actors::{DeviceView, Refused};
+use umbel_actors::{DeviceView, Refused, caller::with_author};
 use umbel_core::{
     access::{AccessScope, Area, Verb},
+    changes::Author,
     configurations::{
         ConfigAction, ConfigPlan, ConfigShadow, EffectiveConfig, Origin, VERSION,
         plan_shadow_update,
@@ -272,9 +273,14 @@ async fn reconcile_shadow(
         let Some(request) = request(&plan, shadow::Verb::Update, payload) else {
             break;
         };
-        match services.devices.shadow(id, request).await? {
+        let author = Author::configuration(wanted.is_restored(&held));
+        match with_author(author, services.devices.shadow(id, request)).await? {
             Reply::Accepted(_) => {},
             Reply::Rejected(why) if why.error.code == 409 => {},
+            // The device keeps its current configuration.
+            Reply::Rejected(why) if why.error.code == 400 && !held.desired.is_empty() => {
+                return Ok((held, None));
+            },
             Reply::Rejected(why) => {
                 return Err(Problem::new(Kind::Conflict).with_detail(why.error.message));
             },

@@ -6,7 +6,7 @@ use umbel_cluster::meta::Freshness;
 use umbel_core::{cluster::Release, ids::ShardId};
 use umbel_services::{changes, rules};
 
-use crate::support::{Api, MERGE, aws_as, call};
+use crate::support::{Api, JSON, MERGE, aws_as, call};
 
 const SHADOW: &str = "/api/v1/devices/lamp/shadows/$classic";
 
@@ -128,4 +128,41 @@ async fn a_named_shadow_is_never_exported_as_the_classic_shadow() {
     let export = api.get("/api/v1/shadows/export").await;
     let mut lines = serde_json::Deserializer::from_slice(&export.body).into_iter::<Value>();
     assert_eq!(lines.next().unwrap().unwrap()["shadow"], "name/$classic");
+}
+
+#[tokio::test]
+async fn a_rule_gets_a_registry_event_once_and_counts_the_rejection_by_a_schema() {
+    let api = Api::new().await;
+    let services = &api.node.services;
+    let rule = json!({
+        "sql": "SELECT thingName AS state.desired.name FROM '$aws/events/thing/+/created'",
+        "actions": [{"type": "republish", "topic": "$$aws/things/lamp/shadow/update"}],
+    });
+    let contract = json!({"desired": {"properties": {"name": false}}});
+    api.put_spec("rules/name", rule).await;
+    api.put_spec("settings/events", json!({"thing": true}))
+        .await;
+    api.put_spec("types/lamp", json!({"shadows": {"$classic": contract}}))
+        .await;
+    // An update loads the contracts.
+    api.send("PATCH", SHADOW, &[MERGE], r#"{"desired":{"a":1}}"#)
+        .await;
+    drop(rules::follow(services, watch::Sender::new(0)));
+    changes::attach_consumers(services, Freshness::standalone());
+
+    api.send("PUT", "/api/v1/devices/lamp", &[JSON], r#"{"type":"lamp"}"#)
+        .await;
+    services
+        .fleet
+        .local()
+        .drain_changes(crate::node::TIMEOUT)
+        .await;
+
+    let (_, status) = rules::statuses(&services.cluster)
+        .await
+        .found
+        .pop_first()
+        .unwrap();
+    assert_eq!((status.matches, status.failures), (1, 1));
+    assert!(status.last_failure.unwrap().1.contains("`lamp` rejected"));
 }

@@ -225,3 +225,89 @@ async fn registration_keeps_a_history_that_began_after_a_report() {
     api.node.add_device("oven", "{}").await;
     assert_eq!(history(&api).await[0]["version"], 2);
 }
+
+#[tokio::test]
+async fn a_shadow_named_like_the_classic_one_shares_neither_its_schema_nor_its_history() {
+    let api = oven().await;
+    declare(
+        &api,
+        json!({"desired": {"properties": {"a": {"const": null}}}}),
+    )
+    .await;
+    assert_eq!(
+        set(&api, "desired", json!({"a": 1})).await["errors"][0]["code"],
+        "schema"
+    );
+    set(&api, "desired", json!({"b": 1})).await;
+    let before = history(&api).await;
+
+    for (method, body) in [("POST", r#"{"state":{"desired":{"a":1}}}"#), ("DELETE", "")] {
+        let response = call(
+            &aws_as("oven", &api.node),
+            method,
+            "/things/oven/shadow?name=$classic",
+            &[],
+            body,
+        )
+        .await;
+        assert_eq!(response.status, 200);
+        assert_eq!(history(&api).await, before);
+    }
+}
+
+#[tokio::test]
+async fn a_new_configuration_version_must_match_the_schema_of_its_type() {
+    let api = Api::new().await;
+    api.put_spec(
+        "configurations/all",
+        json!({"versions": {"v1.0": {"fan": {"speed": 9}}}}),
+    )
+    .await;
+    let fan = json!({"properties": {"speed": {"maximum": 5}}, "required": ["mode"]});
+    api.put_spec(
+        "types/oven",
+        json!({"shadows": {"config": {"desired": {"properties": {"fan": fan}}}}}),
+    )
+    .await;
+
+    let add = async |speed: u8| {
+        let body = json!({"spec": {"versions": {"v1.1": {"fan": {"speed": speed}}}}}).to_string();
+        api.send("PATCH", "/api/v1/configurations/all", &[MERGE], &body)
+            .await
+    };
+    assert_eq!(
+        add(6).await.json()["errors"][0]["pointer"],
+        "#/spec/versions/v1.1/fan/speed"
+    );
+    assert_eq!(add(5).await.status, 200);
+}
+
+#[tokio::test]
+async fn a_revert_that_a_configuration_would_overwrite_is_rejected() {
+    const CONFIG: &str = "/api/v1/devices/oven/shadows/config";
+    let api = oven().await;
+    api.send(
+        "PATCH",
+        CONFIG,
+        &[MERGE],
+        r#"{"desired":{"version":"v0.9"}}"#,
+    )
+    .await;
+    let revert = async || {
+        api.send(
+            "POST",
+            &format!("{CONFIG}/revert"),
+            &[JSON],
+            r#"{"version":1}"#,
+        )
+        .await
+    };
+    assert_eq!(revert().await.status, 200);
+
+    api.put_spec(
+        "configurations/all",
+        json!({"versions": {"v1.0": {"a": 1}}}),
+    )
+    .await;
+    revert().await.assert_problem(409, "conflict");
+}

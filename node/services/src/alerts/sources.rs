@@ -22,6 +22,7 @@ use super::metrics::Series;
 use crate::{
     cluster::{ClusterService, Node, NodeState},
     rollouts::{DRIVER_ACTOR, PROGRESS_BATCH_SIZE},
+    rules::{self, RuleLoss},
     sinks::SinkService,
 };
 
@@ -46,6 +47,7 @@ pub(super) struct RuleState {
     rollouts: Rollouts,
     failures: RolloutFailures,
     last_message_at: Option<Timestamp>,
+    rule_loss: Option<RuleLoss>,
 }
 
 impl RuleState {
@@ -56,6 +58,7 @@ impl RuleState {
             rollouts: Rollouts::default(),
             failures: RolloutFailures::default(),
             last_message_at: None,
+            rule_loss: None,
         }
     }
 }
@@ -91,7 +94,9 @@ impl Sources {
                 self.certificates(*within, now).await.map_err(unserved)
             },
             Condition::Node => {
-                let mut evaluation = self.nodes().await;
+                let (mut evaluation, loss) =
+                    tokio::join!(self.nodes(), Box::pin(self.rule_loss(memory)));
+                evaluation.findings.extend(loss);
                 evaluation.findings.extend(self.backups().await);
                 evaluation.findings.extend(self.firmware().await);
                 Ok(evaluation)
@@ -270,6 +275,18 @@ impl Sources {
         });
         let health = Finding::for_nodes(&troubles, nodes.len(), orphans);
         std::iter::once(health).chain(disks).collect()
+    }
+
+    /// Remembers the loss, so that a node that stops responding does not resolve the alert.
+    async fn rule_loss(&self, memory: &mut RuleState) -> Option<Finding> {
+        let latest = rules::last_loss(&self.cluster).await;
+        memory.rule_loss = memory.rule_loss.take().max(latest);
+        let loss = memory.rule_loss.as_ref()?;
+        let age = self.clock.shared().since(loss.at);
+        Some(Finding::for_rule_loss(
+            loss.rule.as_ref().map(Name::as_str),
+            age,
+        ))
     }
 
     async fn backups(&self) -> Option<Finding> {

@@ -9,11 +9,13 @@ use umbel_actors::{
 use umbel_cluster::meta::Freshness;
 use umbel_core::{
     changes::{Consumer, RecordId},
+    device::DeviceRecord,
+    ids::ClientId,
     message::Message,
 };
 use umbel_sinks::Sinks;
 
-use crate::{Services, rules::RuleEngine};
+use crate::{Services, clients::PUBLISHER, devices::registry_events, rules::RuleEngine};
 
 /// Call this after the rules are loaded.
 pub fn attach_consumers(services: &Services, freshness: Arc<Freshness>) {
@@ -47,12 +49,18 @@ impl Consumers for LocalConsumers {
     fn deliver<'a>(
         &'a self,
         consumer: &'a Consumer,
-        messages: Vec<(RecordId, Message)>,
+        mut messages: Vec<(RecordId, Message)>,
     ) -> BoxFuture<'a, Confirmation> {
         Box::pin(async move {
             let Consumer::Sink(name) = consumer else {
                 return self.rules.apply_logged(messages, |_| true).await;
             };
+            // The records of registry events name the API as their client. The log stores no publisher.
+            for (_, message) in &mut messages {
+                if message.topic.starts_with("$aws/events/thing") {
+                    message.publisher = ClientId::parse(PUBLISHER).ok();
+                }
+            }
             self.sinks.push_logged(name, &messages).await;
             Box::new(|| true) as Confirmation
         })
@@ -77,14 +85,31 @@ impl Consumers for LocalConsumers {
         Box::new(self.sinks.delivery_check(&sinks))
     }
 
+    fn record_rejection(&self, rule: &str, device: &ClientId, error: &str) {
+        self.rules
+            .record_rejection(rule, device, error, self.clock.shared());
+    }
+
+    fn registry_events(
+        &self,
+        types: u8,
+        device: &ClientId,
+        before: Option<&DeviceRecord>,
+        after: Option<&DeviceRecord>,
+    ) -> Vec<Message> {
+        registry_events::device_messages(types, device, before, after, self.clock.shared())
+    }
+
     fn record_loss(&self, consumer: &Consumer, messages: u64) {
         match consumer {
             Consumer::Sink(name) => self.sinks.record_log_loss(name, messages),
-            Consumer::Rule(name) => self
+            Consumer::Rule(name) => {
+                self.rules
+                    .record_log_loss(Some(name), messages, self.clock.shared());
+            },
+            Consumer::Rules => self
                 .rules
-                .record_log_loss(name, messages, self.clock.shared()),
-            // The rule is unknown, so only the metric of the log counts the loss.
-            Consumer::Rules => {},
+                .record_log_loss(None, messages, self.clock.shared()),
         }
     }
 }

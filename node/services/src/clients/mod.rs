@@ -30,7 +30,7 @@ pub use self::{
 const LOOKUP_CONCURRENCY: usize = 32;
 
 /// Client ID for messages published over HTTP. Real client IDs cannot start with `$`.
-const PUBLISHER: &str = "$http";
+pub(crate) const PUBLISHER: &str = "$http";
 
 /// Clients in id order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use ring::digest::{SHA256, digest};
 use umbel_actors::DeviceView;
-use umbel_core::ids::Name;
+use umbel_core::{device::DeviceRecord, ids::Name};
 
 /// Placeholder account ID. Umbel has no AWS accounts, but scripts expect twelve digits.
 pub const ACCOUNT: &str = "000000000000";
@@ -13,8 +13,11 @@ pub fn arn(region: &str, kind: &str, name: &str) -> String {
 
 /// Derives a thing ID. A recreated device gets a different one.
 pub fn thing_id(device: &DeviceView) -> String {
-    let created_at = device.record.created_at.millis();
-    id(&format!("{}/{created_at}", device.id))
+    thing_id_of(device.id.as_str(), &device.record)
+}
+
+pub(super) fn thing_id_of(name: &str, record: &DeviceRecord) -> String {
+    id(&format!("{name}/{}", record.created_at.millis()))
 }
 
 /// Derives a deterministic UUID from a text.

@@ -1,8 +1,8 @@
 //! Side effects of a device record change, for all APIs and provisioning methods.
 
 use bytes::Bytes;
-use umbel_actors::{AccessChange, DeviceView, EditError, ports::BoxFuture};
-use umbel_core::{device::Attributes, ids::DeviceId};
+use umbel_actors::{AccessChange, DeviceView, EditError, caller::RequestContext, ports::BoxFuture};
+use umbel_core::{catalog::Catalog, device::Attributes, ids::DeviceId};
 use umbel_mqtt::broker::Kick;
 
 use super::{DeviceService, registry_events};
@@ -36,16 +36,21 @@ pub(super) async fn change_device<T>(
         Ok::<_, EditError>(outcome)
     };
 
-    let (mut has_events, mut has_policies) = (false, false);
-    devices.catalog.read(|catalog| {
-        has_events = registry_events::device_events_enabled(catalog);
-        has_policies = catalog.has_group_policies();
-    });
-    if !has_events && !has_policies {
+    let event_types = devices.catalog.read(registry_events::enabled_device_events);
+    let has_policies = devices.catalog.read(Catalog::has_group_policies);
+    if event_types == 0 && !has_policies {
         return change.await;
     }
     let before = devices.get(id).await.map_err(EditError::Refused)?;
-    let outcome = change.await?;
+
+    let is_logged =
+        devices.router.change_log().is_ok() && devices.router.local().has_change_consumers();
+    let context = RequestContext {
+        registry_events: if is_logged { event_types } else { 0 },
+        ..RequestContext::current()
+    };
+    let outcome = context.scope(change).await?;
+
     let (before, after) = (before.as_ref(), after(&outcome));
     if let Some((before, after)) = before.zip(after)
         && has_policies
@@ -60,7 +65,15 @@ pub(super) async fn change_device<T>(
             devices.clients.kick(&after.id, how).await;
         }
     }
-    registry_events::device_changed(devices, before, after).await;
+
+    let [before, after] = [before, after].map(|view| view.map(|view| view.record.as_ref()));
+    let now = devices.clock.shared();
+    for mut message in
+        registry_events::device_messages(event_types, &id.clone().into(), before, after, now)
+    {
+        message.is_logged = is_logged;
+        registry_events::publish(devices, message).await;
+    }
     Ok(outcome)
 }
 

@@ -126,7 +126,7 @@ impl DeviceService {
         id: &'a DeviceId,
         request: shadow::Request,
     ) -> BoxFuture<'a, Result<shadow::Reply, Refused>> {
-        if request.verb == shadow::Verb::Update {
+        if request.verb != shadow::Verb::Get {
             self.refresh_contracts();
         }
         self.router.shadow(id, request).boxed()

@@ -1,23 +1,24 @@
 //! AWS registry events: optional messages below `$aws/events` about things, groups and types.
 //!
 //! The node that handles a change, from any API or provisioning method, compares the old and new
-//! state and publishes before it responds. If it crashes in between, the events are lost and the
-//! caller gets no response.
+//! state and publishes before it responds. If it crashes in between, subscribers miss the events and
+//! the caller gets no response. Sinks and rules get the events of devices from the change log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use umbel_actors::DeviceView;
 use umbel_core::{
     catalog::{Catalog, Change, EventType, Kind, Outcome, Resource},
+    device::DeviceRecord,
     groups::{DeviceType, Group},
-    ids::Name,
+    ids::{ClientId, Name},
     message::{Message, Qos},
+    time::Timestamp,
 };
 
 use super::{
     DeviceService,
-    arn::{ACCOUNT, THING_GROUP, THING_TYPE, arn, id, resource_id, thing_id},
+    arn::{ACCOUNT, THING_GROUP, THING_TYPE, arn, id, resource_id, thing_id_of},
 };
 use crate::{
     Services,
@@ -36,23 +37,39 @@ struct Event {
     details: Value,
 }
 
-/// Returns `true` if any event type for device changes is enabled.
-pub fn device_events_enabled(catalog: &Catalog) -> bool {
-    let families = [
-        EventType::Thing,
-        EventType::ThingGroupMembership,
-        EventType::ThingTypeAssociation,
-    ];
-    families.into_iter().any(|family| catalog.publishes(family))
+/// The event types of devices, and their bits in a request between nodes.
+const DEVICE_EVENTS: [(EventType, u8); 3] = [
+    (EventType::Thing, 1),
+    (EventType::ThingGroupMembership, 2),
+    (EventType::ThingTypeAssociation, 4),
+];
+
+/// Returns the bits of the enabled [`DEVICE_EVENTS`].
+pub(super) fn enabled_device_events(catalog: &Catalog) -> u8 {
+    let enabled = DEVICE_EVENTS
+        .iter()
+        .filter(|(family, _)| catalog.publishes(*family));
+    enabled.map(|(_, bit)| bit).sum()
 }
 
-/// Publishes the events of a device that was made, changed or deleted.
-pub async fn device_changed(
-    devices: &DeviceService,
-    before: Option<&DeviceView>,
-    after: Option<&DeviceView>,
-) {
-    publish(devices, thing_events(before, after)).await;
+/// Builds the events of a device that was created, changed or deleted.
+pub(crate) fn device_messages(
+    types: u8,
+    device: &ClientId,
+    before: Option<&DeviceRecord>,
+    after: Option<&DeviceRecord>,
+    now: Timestamp,
+) -> Vec<Message> {
+    let is_enabled = |event: &Event| {
+        DEVICE_EVENTS
+            .iter()
+            .any(|(family, bit)| *family == event.family && types & bit != 0)
+    };
+    let events = thing_events(device.as_str(), before, after).into_iter();
+    events
+        .filter(is_enabled)
+        .map(|event| event.into_message(now))
+        .collect()
 }
 
 /// Commits a prepared catalog change and publishes its events.
@@ -96,7 +113,11 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
         },
         None => {},
     }
-    publish(&services.devices, events).await;
+    events.retain(|event| catalog.read(|all| all.publishes(event.family)));
+    for event in events {
+        let devices = &services.devices;
+        publish(devices, event.into_message(devices.clock.shared())).await;
+    }
     Ok(outcome)
 }
 
@@ -108,12 +129,16 @@ fn diff_sets<T: Ord>(
     removed.chain(after.difference(before).map(|one| (one, "added")))
 }
 
-fn thing_events(before: Option<&DeviceView>, after: Option<&DeviceView>) -> Vec<Event> {
-    let Some(thing) = after.or(before) else {
+fn thing_events(
+    name: &str,
+    before: Option<&DeviceRecord>,
+    after: Option<&DeviceRecord>,
+) -> Vec<Event> {
+    let Some(record) = after.or(before) else {
         return Vec::new();
     };
-    let (name, thing_id, record) = (thing.id.as_str(), thing_id(thing), &thing.record);
-    let operation = match (before.map(|before| &before.record), after) {
+    let thing_id = thing_id_of(name, record);
+    let operation = match (before, after) {
         (_, None) => Some("deleted"),
         (Some(was), _) if was.listed == record.listed => {
             (was.thing_version() != record.thing_version()).then_some("updated")
@@ -132,7 +157,7 @@ fn thing_events(before: Option<&DeviceView>, after: Option<&DeviceView>) -> Vec<
             "attributes": record.attributes.thing_attributes().collect::<BTreeMap<_, _>>(),
         }),
     });
-    let said = [before, after].map(|thing| thing.map(|thing| &thing.record.attributes));
+    let said = [before, after].map(|thing| thing.map(|thing| &thing.attributes));
     // A device type can be any text. Skip invalid names, which would change the topic's structure.
     let types = said.map(|said| {
         said.and_then(|said| Name::parse(said.device_type.as_ref()?).ok())
@@ -218,34 +243,24 @@ fn hierarchy_event(child: &Name, parent: &Name, operation: &'static str) -> Even
     }
 }
 
-fn is_on(devices: &DeviceService, family: EventType) -> bool {
-    devices.catalog.read(|catalog| catalog.publishes(family))
-}
-
-async fn publish(devices: &DeviceService, mut events: Vec<Event>) {
-    events.retain(|event| is_on(devices, event.family));
-    for Event {
-        family,
-        subject,
-        operation,
-        details,
-    } in events
-    {
-        let (topic, now) = (
-            format!("$aws/events/{subject}/{operation}"),
-            devices.clock.shared(),
-        );
+impl Event {
+    fn into_message(self, now: Timestamp) -> Message {
+        let topic = format!("$aws/events/{}/{}", self.subject, self.operation);
         let head = json!({
-            "eventType": format!("{}_EVENT", family.as_str().to_uppercase()),
-            "eventId": id(&format!("{topic} {} {details}", now.millis())),
+            "eventType": format!("{}_EVENT", self.family.as_str().to_uppercase()),
+            "eventId": id(&format!("{topic} {} {}", now.millis(), self.details)),
             "timestamp": now.millis(),
-            "operation": operation.to_uppercase(),
+            "operation": self.operation.to_uppercase(),
             "accountId": ACCOUNT,
         });
-        let payload = merge_objects(head, details).to_string().into();
-        let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, now);
-        if let Err(error) = devices.clients.publish(message).await {
-            tracing::warn!(%error, subject, operation, "a registry event did not reach all subscribers");
-        }
+        let payload = merge_objects(head, self.details).to_string().into();
+        Message::from_cluster(topic, payload, Qos::AtLeastOnce, now)
+    }
+}
+
+pub(super) async fn publish(devices: &DeviceService, message: Message) {
+    let topic = message.topic.clone();
+    if let Err(error) = devices.clients.publish(message).await {
+        tracing::warn!(%error, topic, "a registry event did not reach all subscribers");
     }
 }

@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use umbel_actors::changes::Confirmation;
 use umbel_core::{
     changes::RecordId,
-    ids::Name,
+    ids::{ClientId, Name},
     message::Message,
     rules::Rule,
     streams::{Author, Publisher},
@@ -17,8 +17,9 @@ use umbel_core::{
 
 use super::{
     ActiveRule, RuleEngine,
-    action::failure,
+    action::{REPUBLISH, failure},
     run::{Run, settle_all},
+    status::RuleLoss,
 };
 
 /// The memory of this node's unfinished runs. At this limit, further messages wait in the log.
@@ -107,11 +108,31 @@ impl RuleEngine {
         sinks
     }
 
-    pub(crate) fn record_log_loss(&self, name: &Name, messages: u64, now: Timestamp) {
+    pub(crate) fn record_rejection(
+        &self,
+        rule: &str,
+        device: &ClientId,
+        error: &str,
+        now: Timestamp,
+    ) {
+        if let Some(active) = self.rules.load().by_name.get(rule) {
+            let error = format!("the shadow of `{device}` rejected the request: {error}");
+            active
+                .meter
+                .record_failure(&failure(REPUBLISH, "", error), now);
+        }
+    }
+
+    /// The rule is unknown if the record was unreadable.
+    pub(crate) fn record_log_loss(&self, name: Option<&Name>, messages: u64, now: Timestamp) {
+        *self.last_loss.lock() = Some(RuleLoss {
+            at: now,
+            rule: name.cloned(),
+        });
         let error = format!(
             "{messages} messages left the change log before the rule read them: make the rule cheaper, or raise `changes.max_size`"
         );
-        if let Some(active) = self.active(name) {
+        if let Some(active) = name.and_then(|name| self.active(name)) {
             active
                 .meter
                 .record_failures(messages, &failure("ChangeLog", "", error), now);

@@ -47,7 +47,7 @@ use umbel_mqtt::broker::{
 };
 use umbel_sinks::Sinks;
 
-pub(crate) use self::status::GetRuleStatuses;
+pub(crate) use self::status::{GetRuleLoss, GetRuleStatuses, RuleLoss, last_loss};
 pub use self::status::{RuleStatus, statuses};
 use self::{backlog::Backlog, fan_out::FanOut, run::Run, status::Meter};
 use crate::{
@@ -93,6 +93,7 @@ pub struct RuleEngine {
     reactions: RateLimiter,
     device_reactions: RateLimiter,
     fan_out: Mutex<FanOut>,
+    last_loss: Mutex<Option<RuleLoss>>,
     backlog: Arc<Backlog>,
     /// The shadow requests of logged runs, by target device.
     shadow_writes: Arc<Backlog>,
@@ -157,6 +158,7 @@ impl RuleEngine {
             reactions: RateLimiter::new(REACTIONS_PER_MINUTE),
             device_reactions: RateLimiter::new(DEVICE_REACTIONS_PER_MINUTE),
             fan_out: Mutex::default(),
+            last_loss: Mutex::default(),
             backlog: Arc::default(),
             shadow_writes: Arc::default(),
             logged_bytes: Arc::new(Semaphore::new(logged::UNFINISHED_BYTES_MAX as usize)),

@@ -117,3 +117,34 @@ pub async fn statuses(cluster: &ClusterService) -> Gathered<BTreeMap<Name, RuleS
         missing: replies.missing,
     }
 }
+
+/// Messages left the change log before a rule had read them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct RuleLoss {
+    pub(crate) at: Timestamp,
+    pub(crate) rule: Option<Name>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetRuleLoss;
+
+impl NodeRpc for GetRuleLoss {
+    type Reply = Option<RuleLoss>;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        Ok(cluster.0.rules.last_loss.lock().clone())
+    }
+}
+
+/// Returns the latest loss on any node that responds.
+pub(crate) async fn last_loss(cluster: &ClusterService) -> Option<RuleLoss> {
+    if cluster.0.rules.rules.load().by_name.is_empty() {
+        return None;
+    }
+    let replies = cluster.call_all(GetRuleLoss, TIMEOUT).await;
+    replies
+        .by_node
+        .into_iter()
+        .filter_map(|(_, loss)| loss)
+        .max()
+}

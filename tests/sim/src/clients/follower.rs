@@ -158,10 +158,11 @@ fn key(device: &str, kind: &ShadowKind) -> String {
 fn copy(stored: &StoredShadow) -> ShadowCopy {
     ShadowCopy {
         version: stored.version,
-        content: stored
-            .document
-            .as_ref()
-            .map(|document| format!("{document:?}")),
+        content: stored.document.as_ref().map(|document| {
+            let values = [&document.desired, &document.reported]
+                .map(|section| section.as_ref().map(|section| &section.state));
+            format!("{values:?}")
+        }),
     }
 }
 

@@ -9,8 +9,10 @@ use axum::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+use umbel_actors::caller;
 use umbel_core::{
     changes::history::{History, Progress, Revision, field_changes},
+    configurations::VERSION,
     json::{self, JsonObject, difference},
     shadow::{Origin, Request, Verb},
 };
@@ -41,7 +43,7 @@ use crate::{
 /// The recent desired states of a shadow.
 #[derive(Serialize, ToSchema)]
 pub(super) struct ShadowVersions {
-    /// The states, newest first. The state before the oldest change comes last, without a time and an author, unless it is empty.
+    /// The states, newest first. The state before the oldest change comes last, without a time and an author, unless it is hidden or the initial empty state.
     items: Vec<ShadowVersion>,
     /// The number of older changes that are no longer stored, or are outside the caller's scope.
     dropped: u64,
@@ -65,6 +67,9 @@ struct ShadowVersion {
     deleted: bool,
     /// The differences from the previous state.
     changes: Vec<ShadowFieldChange>,
+    /// Whether the previous state is hidden, because it may belong to another customer or device. `changes` then has only the new values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before_hidden: Option<bool>,
     /// The device's reaction: `followed`, `pending`, `superseded`, or `none` if the change set no value.
     status: &'static str,
     /// The time at which `reported` first had all values that the change set.
@@ -143,6 +148,7 @@ impl From<Revision> for ShadowVersion {
             desired: raw(&json::Json::Object(revision.desired)),
             deleted: entry.is_some_and(|entry| entry.is_deletion),
             changes: changes.collect(),
+            before_hidden: revision.hides_before.then_some(true),
             status,
             followed_at,
             restored_from: edit.and_then(|edit| edit.restored_from),
@@ -207,8 +213,10 @@ pub(super) async fn delete(
 
     if history.unwrap_or_default() == History::default() && read(&context, &path).await?.is_none() {
         return Err(Problem::new(Kind::NotFound).with_detail(format!(
-"the device `{}` has no shadow `{}` and no history of it: `umbel ctl shadow list` lists its shadows",
-path.id.as_str(), path.name.as_str())));
+            "the device `{}` has no shadow `{}` and no history of it: `umbel ctl shadow list` lists its shadows",
+            path.id.as_str(),
+            path.name.as_str()
+        )));
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -252,6 +260,7 @@ pub(super) async fn revert(
         .as_ref()
         .and_then(|before| before.get("desired")?.as_object());
     let desired = desired.cloned().unwrap_or_default();
+    reject_configuration(&context, &path, &desired).await?;
     let audit = Change::patched(before.as_ref(), &as_state(difference(&desired, &wanted)));
     let removed = field_changes(&desired, &wanted)
         .into_iter()
@@ -292,13 +301,34 @@ fn reject_device(auth: &AuthContext) -> Result<(), Problem> {
     Ok(())
 }
 
+/// The delivery of configurations would overwrite the restored state at once.
+async fn reject_configuration(
+    context: &Context,
+    path: &ShadowPath,
+    desired: &JsonObject,
+) -> Result<(), Problem> {
+    let devices = &context.services.devices;
+    let plan = devices.configurations();
+    if plan.delivery().is_config_shadow(&path.shadow())
+        && (desired.is_empty() || desired.get(VERSION).is_some())
+        && let Some(device) = devices.get(&path.id).await?
+        && matches!(plan.resolve(&device.record.attributes), Ok(Some(_)))
+    {
+        return Err(Problem::new(Kind::Conflict).with_detail(format!(
+            "cannot revert the shadow `{}`, because a configuration would overwrite it: activate an earlier version of the configuration, or pin the device to one",
+            path.name.as_str()
+        )));
+    }
+    Ok(())
+}
+
 async fn load(context: &Context, path: &ShadowPath, scope: &Scope) -> Result<History, Problem> {
     let fleet = &context.services.fleet;
     let mut history = fleet.shadow_history(&path.id, path.shadow()).await?.ok_or_else(|| {
         Problem::new(Kind::Conflict)
             .with_detail("the shadow history needs release 0.4 on every node, without `cluster.hold_release`")
     })?;
-    history.restrict(&path.id.clone().into(), &scope.0);
+    history.restrict(&path.id.clone().into(), &scope.0, caller::author().as_ref());
     Ok(history)
 }
 

@@ -386,6 +386,13 @@ async fn device_accesses_only_its_own_resources() {
         ("GET", "/api/v1/devices/lamp", &[][..], "", 200),
         ("PATCH", own, &[MERGE], state, 200),
         ("GET", own, &[], "", 200),
+        (
+            "GET",
+            "/api/v1/devices/lamp/shadows/$classic/versions",
+            &[],
+            "",
+            403,
+        ),
         ("GET", "/api/v1/devices/door", &[], "", 403),
         ("GET", "/api/v1/devices/nowhere", &[], "", 403),
         ("DELETE", "/api/v1/devices/lamp", &[], "", 403),
@@ -490,5 +497,48 @@ async fn plaintext_listener_restricts_remote_callers_and_rejects_their_secrets()
             let answer = call(router, method, uri, headers, body.to_owned()).await;
             assert_eq!(answer.status, status, "{method} {uri}: {answer:?}");
         }
+    }
+}
+
+#[tokio::test]
+async fn only_its_author_can_undo_the_first_change_inside_a_scope() {
+    const DEVICE: &str = "/api/v1/devices/lamp";
+    let api = SecureApi::new().await;
+    api.node.add_device("lamp", "{}").await;
+    let operator = api.people.token("all", role("operator"));
+    let author = api.people.token("author", hq_operator());
+    let other = api.people.token("other", hq_operator());
+    for (token, path, body) in [
+        (&operator, "/shadows/s", r#"{"desired":{"a":1}}"#),
+        (&operator, "", r#"{"site":"hq"}"#),
+        (&author, "/shadows/s", r#"{"desired":{"a":2}}"#),
+    ] {
+        let headers = [(token.0, token.1.as_str()), MERGE];
+        send_request(&api, "PATCH", &format!("{DEVICE}{path}"), &headers, body).await;
+    }
+
+    for (token, is_hidden, status) in [(other, true, 404), (author, false, 200)] {
+        let headers = [(token.0, token.1.as_str()), JSON];
+        let history = send_request(
+            &api,
+            "GET",
+            &format!("{DEVICE}/shadows/s/versions"),
+            &headers,
+            "",
+        )
+        .await;
+        assert_eq!(
+            history.json()["items"][0]["before_hidden"] == true,
+            is_hidden
+        );
+        let undo = send_request(
+            &api,
+            "POST",
+            &format!("{DEVICE}/shadows/s/revert"),
+            &headers,
+            r#"{"version":1}"#,
+        )
+        .await;
+        assert_eq!(undo.status, status);
     }
 }

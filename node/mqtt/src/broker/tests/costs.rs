@@ -132,7 +132,7 @@ fn each_operation_stays_within_its_allocations_writes_and_commits() {
     let mut packet =
         |packet, response| cost(&mut |_| runtime.block_on(exchange(&mut client, packet, response)));
     let budgets = [
-        ("connect", connects, (96, 1, 1)),
+        ("connect", connects, (91, 1, 1)),
         ("ping", packet(&b"\xc0\0"[..], 2), (0, 1, 0)),
         (
             "QoS 1 publish",
@@ -140,7 +140,7 @@ fn each_operation_stays_within_its_allocations_writes_and_commits() {
             (5, 1, 0),
         ),
         ("QoS 0 delivery", packet(PUBLISH, PUBLISH.len()), (6, 1, 0)),
-        ("shadow update", packet(SHADOW_UPDATE, 4), (67, 1, 1)),
+        ("shadow update", packet(SHADOW_UPDATE, 4), (62, 1, 1)),
     ];
     drop(open);
     for (name, used, budget) in budgets {
