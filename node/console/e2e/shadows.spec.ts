@@ -49,6 +49,10 @@ test('the history names the author of a wrong value, and the change is undone', 
 
   await api.patch(SHADOW, { reported: { setpoint: 70 } });
   await expect(latest).toContainText('Device followed');
+
+  await page.getByRole('button', { name: 'Clear history' }).click();
+  await dialog.getByRole('button', { name: 'Clear history' }).click();
+  await expect(page.getByText('No recorded changes')).toBeVisible();
 });
 
 test('the form shows errors and warnings at the field, and saves only what changed', async ({ page, api }) => {

@@ -75,7 +75,11 @@
         {#key id}
           {#if tab === 'shadows'}
             {#await import('./Shadows.svelte') then { default: Shadows }}
-              <Shadows {id} mayWrite={permissions.may('shadows', 'write')} />
+              <Shadows
+                {id}
+                mayWrite={permissions.may('shadows', 'write')}
+                mayDelete={permissions.may('shadows', 'delete')}
+              />
             {/await}
           {:else if tab === 'commands'}
             <Commands {id} mayWrite={permissions.may('devices', 'write')} />

@@ -2,7 +2,7 @@
 <script lang="ts">
   import { Field, Status } from '$lib/ui';
   import type { Shadow, Violation } from './shadow';
-  import { valueAt, violationAt, type FieldTexts, type ShadowField } from './shadow-form';
+  import { choiceLabel, valueAt, violationAt, type FieldTexts, type ShadowField } from './shadow-form';
 
   interface Props {
     fields: ShadowField[];
@@ -38,7 +38,7 @@
             {#if field.input === 'choice'}
               <select disabled={readonly || field.isReadOnly} bind:value={() => text, (next) => enter(field, next)}>
                 {#each new Set(['', ...field.choices, field.text, text]) as choice (choice)}
-                  <option value={choice}>{choice || 'Not set'}</option>
+                  <option value={choice}>{choiceLabel(choice)}</option>
                 {/each}
               </select>
             {:else}

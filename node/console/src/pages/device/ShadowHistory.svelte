@@ -51,6 +51,9 @@
         {#each entry.changes as { pointer, before, after } (pointer)}
           <Diff path={dottedPath(pointer)} {before} {after} />
         {/each}
+        {#if entry.before_hidden}
+          <p class="muted">The previous values are hidden, because they may belong to another customer or device.</p>
+        {/if}
         {#if !entry.author}<p class="mono">{JSON.stringify(entry.desired)}</p>{/if}
         {#if entry.warning}
           <p class="notice warn">

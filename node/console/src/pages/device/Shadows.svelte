@@ -4,14 +4,15 @@
   import { router } from '$lib/router.svelte';
   import { Button, Card, Dialog, Field, Loaded, Problem } from '$lib/ui';
   import RestoreDialog from './RestoreDialog.svelte';
-  import { CLASSIC, readContract, readHistory, readShadow } from './shadow';
+  import { CLASSIC, clearHistory, readContract, readHistory, readShadow } from './shadow';
   import type { RestoreTarget } from './shadow-history';
   import ShadowEditor from './ShadowEditor.svelte';
   import ShadowHistory from './ShadowHistory.svelte';
 
-  let { id, mayWrite }: { id: string; mayWrite: boolean } = $props();
+  let { id, mayWrite, mayDelete }: { id: string; mayWrite: boolean; mayDelete: boolean } = $props();
   const name = $derived(router.param('shadow') || CLASSIC);
   let fresh = $state<string>();
+  let isClearing = $state(false);
   let restoring = $state.raw<{ name: string; target: RestoreTarget }>();
 
   const names = load(
@@ -37,7 +38,11 @@
     {/each}
   </select>
   <span class="muted grow">
-    {#if shadow.value}{shadow.value.version > 0 ? `Version ${shadow.value.version}` : 'Not created yet'}{/if}
+    {#if shadow.value}{shadow.value.version > 0
+        ? `Version ${shadow.value.version}`
+        : history.value?.items[0]?.deleted
+          ? 'Deleted'
+          : 'Not created yet'}{/if}
   </span>
   {#if mayWrite}<Button icon="plus" onclick={() => (fresh = '')}>Named shadow</Button>{/if}
 </div>
@@ -64,6 +69,9 @@
               {mayWrite}
               onrestore={(target) => (restoring = { name, target })}
             />
+            {#if mayDelete && versions.items.length > 0}
+              <div class="row"><Button small onclick={() => (isClearing = true)}>Clear history…</Button></div>
+            {/if}
           {/snippet}
         </Loaded>
       </div>
@@ -80,6 +88,21 @@
     {/if}
   {/snippet}
 </Loaded>
+
+{#if isClearing}
+  <Dialog
+    title="Clear the history"
+    submit="Clear history"
+    danger
+    onsubmit={() => clearHistory(id, name).then(reload)}
+    onclose={() => (isClearing = false)}
+  >
+    <p>
+      Umbel deletes all earlier desired states of this shadow, and you cannot restore them. The shadow keeps its current
+      state.
+    </p>
+  </Dialog>
+{/if}
 
 {#if fresh !== undefined}
   <Dialog

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { mergePatch } from '$lib/merge-patch';
-import { applyEdits, shadowFields, violationAt, type FieldTexts } from './shadow-form';
+import { applyEdits, choiceLabel, shadowFields, violationAt, type FieldTexts } from './shadow-form';
 
 const SCHEMA = {
   properties: {
@@ -60,4 +60,34 @@ test('a violation belongs to the field that contains it', () => {
   expect(labels('/label')).toEqual(['label']);
   expect(labels('/fan/hours/2')).toEqual(['fan / hours']);
   expect(labels('/labels')).toEqual([]);
+});
+
+test('references, optional values and combinations get plain inputs', () => {
+  const schema = {
+    $defs: { Fan: { properties: { speed: { type: 'number', description: 'In rpm', multipleOf: 5 } } } },
+    allOf: [{ properties: { name: { type: 'string', pattern: '^a' } } }],
+    properties: {
+      fan: { anyOf: [{ $ref: '#/$defs/Fan' }, { type: 'null' }] },
+      mode: { oneOf: [{ const: 'a' }, { enum: ['b'] }] },
+      either: { anyOf: [{ type: 'string' }, { type: 'number' }] },
+    },
+    then: { properties: { extra: { const: 1 } } },
+  };
+  expect(shadowFields(schema, {})).toMatchObject([
+    { input: 'text', hint: 'Pattern: ^a' },
+    { pointer: '/fan/speed', input: 'number', hint: 'In rpm. Multiple of 5.' },
+    { choices: ['"a"', '"b"'] },
+    { input: 'json' },
+    { pointer: '/extra', input: 'json' },
+  ]);
+});
+
+test('a recursive schema ends in a JSON input', () => {
+  expect(shadowFields({ properties: { next: { $ref: '#' } } }, {})).toMatchObject([
+    { pointer: '/next/next', input: 'json' },
+  ]);
+});
+
+test('a choice keeps its quotes only if it would be ambiguous', () => {
+  expect(['"heat"', '"1"', '"true"', '1', ''].map(choiceLabel)).toEqual(['heat', '"1"', '"true"', '1', 'Not set']);
 });

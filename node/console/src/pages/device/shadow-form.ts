@@ -3,6 +3,7 @@ import { childPointer } from '$lib/forms/schema';
 import { typeOf } from '$lib/forms/values';
 import { isObject, parseNumber, parseVerbatim } from '$lib/json';
 import { applyPatch, mergePatch } from '$lib/merge-patch';
+import { asObject, simplifier } from './shadow-schema';
 
 type JsonObject = Record<string, unknown>;
 
@@ -27,13 +28,15 @@ const BOUNDS = {
   exclusiveMinimum: 'More than',
   maximum: 'Maximum:',
   exclusiveMaximum: 'Less than',
+  multipleOf: 'Multiple of',
   minLength: 'Minimum length:',
   maxLength: 'Maximum length:',
   minItems: 'Minimum items:',
   maxItems: 'Maximum items:',
 };
 
-const asObject = (value: unknown): JsonObject => (isObject(value) ? value : {});
+/** Deeper objects get a JSON input. */
+const GROUP_DEPTH_MAX = 8;
 
 export function valueAt(document: unknown, path: string[]): unknown {
   return path.reduce(
@@ -43,10 +46,23 @@ export function valueAt(document: unknown, path: string[]): unknown {
 }
 
 /** Lists the fields of the schema, and then the other fields of `desired`. Nested objects are flattened. */
-export function shadowFields(schema: unknown, desired: unknown, parent?: ShadowField): ShadowField[] {
-  const { properties, additionalProperties } = asObject(schema);
+export function shadowFields(schema: unknown, desired: unknown): ShadowField[] {
+  const simplify = simplifier(schema);
+  return groupFields(simplify, [simplify(schema)], desired);
+}
+
+/** `groups` has the rules of this object, and then those of its ancestors. */
+function groupFields(
+  simplify: (schema: unknown) => JsonObject,
+  groups: JsonObject[],
+  desired: unknown,
+  parent?: ShadowField,
+): ShadowField[] {
+  const { properties, additionalProperties, patternProperties } = asObject(groups[0]);
+  // A pattern could block the browser, so the fields that it may cover get a JSON input.
+  const undeclared = patternProperties ? undefined : additionalProperties;
   return Object.keys({ ...asObject(properties), ...asObject(desired) }).flatMap((name) => {
-    const rules = asObject(valueAt(properties, [name]) ?? additionalProperties);
+    const rules = simplify(valueAt(properties, [name]) ?? undeclared);
     const value = valueAt(desired, [name]);
     const title = typeof rules.title === 'string' ? rules.title : name;
     const input = inputOf(rules, value);
@@ -61,8 +77,10 @@ export function shadowFields(schema: unknown, desired: unknown, parent?: ShadowF
       text: value === undefined ? '' : input === 'text' ? (value as string) : JSON.stringify(value),
     };
 
-    const isGroup = Object.keys(asObject(rules.properties)).length > 0 && (value === undefined || isObject(value));
-    return isGroup ? shadowFields(rules, value, field) : [field];
+    const isRecursive = rules.$ref !== undefined && groups.some((group) => group.$ref === rules.$ref);
+    const hasFields = Object.keys(asObject(rules.properties)).length > 0 && groups.length < GROUP_DEPTH_MAX;
+    const isGroup = hasFields && (isObject(value) || (value === undefined && !isRecursive));
+    return isGroup ? groupFields(simplify, [rules, ...groups], value, field) : [field];
   });
 }
 
@@ -70,6 +88,11 @@ function choicesOf(rules: JsonObject): unknown[] {
   if (Array.isArray(rules.enum)) return rules.enum.filter((choice) => choice !== null);
   if (rules.const != null) return [rules.const];
   return singleType(rules) === 'boolean' ? [true, false] : [];
+}
+
+/** Omits the quotes of a string, unless it could be mistaken for another value. */
+export function choiceLabel(choice: string): string {
+  return /^"(?!(?:true|false|null|Not set)")(\p{L}[^\\]*)"$/u.exec(choice)?.[1] ?? (choice || 'Not set');
 }
 
 function singleType(rules: JsonObject): unknown {
@@ -90,8 +113,10 @@ function hintOf(rules: JsonObject, input: ShadowField['input']): string {
   const bounds = Object.entries(BOUNDS)
     .filter(([keyword]) => rules[keyword] !== undefined)
     .map(([keyword, label]) => `${label} ${JSON.stringify(rules[keyword])}.`);
-  const description = typeof rules.description === 'string' ? [rules.description] : [];
-  return [...description, ...bounds, ...(input === 'json' ? ['JSON value.'] : [])].join(' ');
+  const description = typeof rules.description === 'string' ? [rules.description.trim().replace(/[^.!?]$/, '$&.')] : [];
+  const unit = typeof rules.unit === 'string' ? [`Unit: ${rules.unit}.`] : [];
+  const pattern = typeof rules.pattern === 'string' ? [`Pattern: ${rules.pattern}`] : [];
+  return [...description, ...unit, ...bounds, ...(input === 'json' ? ['JSON value.'] : []), ...pattern].join(' ');
 }
 
 /** Returns `null` for an empty input, which removes the field, and `undefined` for invalid text. */

@@ -33,6 +33,8 @@ async function readExact<T>(url: string, signal?: AbortSignal): Promise<T> {
 export const readHistory = (id: string, name: string, signal: AbortSignal) =>
   readExact<Schemas['ShadowVersions']>(`${path(id, name)}/versions`, signal);
 
+export const clearHistory = (id: string, name: string) => raw('DELETE', `${path(id, name)}/versions`, {});
+
 export const readContract = (id: string, name: string, signal: AbortSignal) =>
   readExact<Schemas['ShadowContract']>(`${path(id, name)}/contract`, signal);
 

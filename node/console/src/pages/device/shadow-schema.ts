@@ -1,0 +1,62 @@
+/** Reduces references and combinations in a JSON Schema to the keywords that describe an input. */
+import { isObject } from '$lib/json';
+
+type JsonObject = Record<string, unknown>;
+
+/** Limits the subschemas of one form, because references can repeat exponentially. */
+const STEPS_MAX = 20_000;
+const DEPTH_MAX = 40;
+
+export const asObject = (value: unknown): JsonObject => (isObject(value) ? value : {});
+const asList = (value: unknown): unknown[] => (Array.isArray(value) ? value : []);
+
+function resolve(root: unknown, reference: string): unknown {
+  return decodeURIComponent(reference)
+    .split('/')
+    .slice(1)
+    .map((token) => token.replaceAll('~1', '/').replaceAll('~0', '~'))
+    .reduce((parent, name) => (Array.isArray(parent) ? asList(parent)[Number(name)] : asObject(parent)[name]), root);
+}
+
+/** Lists the fields of all schemas. A field that several of them declare gets their combination. */
+function joinProperties(schemas: JsonObject[], keyword: 'allOf' | 'anyOf'): JsonObject {
+  const byName = new Map<string, unknown[]>();
+  for (const [name, field] of schemas.flatMap(({ properties }) => Object.entries(asObject(properties)))) {
+    byName.set(name, [...(byName.get(name) ?? []), field]);
+  }
+  return Object.fromEntries([...byName].map(([name, all]) => [name, all.length === 1 ? all[0] : { [keyword]: all }]));
+}
+
+/** A shadow cannot hold null, so an optional value has only one real alternative. */
+function joinAlternatives(all: JsonObject[]): JsonObject {
+  const branches = all.filter((branch) => branch.type !== 'null' && branch.const !== null);
+  if (branches.length <= 1) return branches[0] ?? {};
+
+  const choices = branches.map((branch) => (branch.const === undefined ? asList(branch.enum) : [branch.const]));
+  if (choices.every((list) => list.length > 0)) return { enum: choices.flat() };
+
+  const types = [...new Set(branches.flatMap((branch) => branch.type))];
+  const isGroup = types.every((type) => type === undefined || type === 'object');
+  return isGroup ? { properties: joinProperties(branches, 'anyOf') } : { type: types };
+}
+
+/** Returns a function that simplifies the subschemas of `root`. The node enforces the rules that it omits. */
+export function simplifier(root: unknown): (schema: unknown) => JsonObject {
+  let steps = 0;
+  return function simplify(schema: unknown, depth = 0): JsonObject {
+    if (!isObject(schema) || ++steps > STEPS_MAX || depth > DEPTH_MAX) return {};
+    const each = (schemas: unknown) => asList(schemas).map((part) => simplify(part, depth + 1));
+    const conditional = Object.keys(joinProperties(each([schema.then, schema.else]), 'anyOf'));
+
+    const parts = [
+      ...each(typeof schema.$ref === 'string' ? [resolve(root, schema.$ref)] : []),
+      ...each(schema.allOf),
+      joinAlternatives(each(schema.anyOf)),
+      joinAlternatives(each(schema.oneOf)),
+      schema,
+      { properties: Object.fromEntries(conditional.map((name) => [name, true])) },
+    ];
+    const keywords = parts.reduce<JsonObject>((all, part) => ({ ...all, ...part }), {});
+    return { ...keywords, properties: joinProperties(parts, 'allOf') };
+  };
+}
