@@ -3,7 +3,7 @@
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use umbel_core::{
-    device::DeviceRecord,
+    device::{DeviceRecord, Session},
     events::Event,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
@@ -120,6 +120,15 @@ pub trait Outbox: Send + Sync + 'static {
     fn publish_will(&self, epoch: SessionEpoch, will: Arc<Message>) -> BoxFuture<'static, ()> {
         let _ = epoch;
         self.publish(will)
+    }
+
+    /// Lets rules read the principal and address of a closed connection, until the result is dropped.
+    fn register_will_publisher(
+        &self,
+        _client: &ClientId,
+        _session: &Session,
+    ) -> Option<Box<dyn Send + Sync>> {
+        None
     }
 
     /// Delivers a message only to the device that its topic belongs to. Other subscribers, rules and

@@ -16,7 +16,7 @@ use umbel_storage::{crash, simulation::Bug, table::Write};
 use super::{
     CommandResult, Expired, Responder, Work, adopt,
     cache::{DeviceCache, Loaded},
-    publish::PendingPublishes,
+    publish::{PendingPublishes, register_will},
     stale_connection,
     sync::Received,
 };
@@ -386,6 +386,7 @@ impl CommandContext<'_> {
         let mut decision = self.decision(input, hot, now)?;
         let logged = &decision.records;
         let effects = decision.change.effects;
+        let _publisher = register_will(common, self.slot.id(), hot.record(), &effects);
         let mut next = Some((decision.change.record, decision.change.shadow));
 
         let is_commit = |effect: &Effect| matches!(effect, Effect::Persist(_));

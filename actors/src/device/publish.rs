@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use tokio::time::timeout;
 use umbel_core::{
+    device::{DeviceRecord, Effect},
     ids::{ClientId, SessionEpoch},
     message::Message,
 };
@@ -20,6 +21,21 @@ use crate::{
 /// normally implies delivery. Delivery to a subscriber on a full or ownerless shard continues in
 /// the background and blocks no device.
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Registers the connection whose will these effects publish. `record` is the state before the effects.
+pub(super) fn register_will(
+    common: &Common,
+    client: &ClientId,
+    record: Option<&DeviceRecord>,
+    effects: &[Effect],
+) -> Option<Box<dyn Send + Sync>> {
+    effects
+        .iter()
+        .find(|effect| matches!(effect, Effect::PublishWill { .. }))?;
+    common
+        .outbox
+        .register_will_publisher(client, record?.session.as_ref()?)
+}
 
 /// In-flight publishes. A will resolves to its connection's epoch.
 #[derive(Default)]

@@ -147,8 +147,13 @@ impl Broker {
         self.common.nodes.oldest_release()
     }
 
-    /// Returns the principal and address of the local connection that published a message.
+    /// Returns the principal and address of the connection that published a message or left a will.
     pub fn publisher_of(&self, message: &Message) -> Option<(String, IpAddr)> {
+        self.connected_publisher(message)
+            .or_else(|| self.sessions.will_publisher(message))
+    }
+
+    fn connected_publisher(&self, message: &Message) -> Option<(String, IpAddr)> {
         let mailbox = self
             .connections
             .connected

@@ -8,6 +8,7 @@ use umbel_actors::{
 };
 use umbel_core::{
     cluster::Release,
+    device::Session,
     ids::{ClientId, DeviceId, NodeId, SessionEpoch},
     message::Message,
     rollouts::execution::Obsolete,
@@ -87,6 +88,14 @@ impl Outbox for Broker {
                 metrics::dropped(DropReason::NodeUnreachable, 1);
             }
         })
+    }
+
+    fn register_will_publisher(
+        &self,
+        client: &ClientId,
+        session: &Session,
+    ) -> Option<Box<dyn Send + Sync>> {
+        self.sessions.register_will_publisher(client, session)
     }
 
     /// An unreachable gateway is harmless: the epoch fences its connection, and it is notified when

@@ -6,6 +6,7 @@
 
 use std::{
     collections::BTreeMap,
+    net::IpAddr,
     sync::{Arc, OnceLock},
 };
 
@@ -33,9 +34,41 @@ pub(crate) struct Wills {
     rights: OnceLock<Box<PolicyResolver>>,
     /// Epochs of the denied wills. An identical will of a later connection may be allowed.
     forbidden: Mutex<BTreeMap<ClientId, Vec<SessionEpoch>>>,
+    /// The principal and address of each connection whose will is being published.
+    publishers: Mutex<BTreeMap<WillId, (String, IpAddr)>>,
+}
+
+type WillId = (ClientId, SessionEpoch);
+
+struct PublisherGuard {
+    sessions: Arc<Sessions>,
+    id: WillId,
+}
+
+impl Drop for PublisherGuard {
+    fn drop(&mut self) {
+        self.sessions.wills.publishers.lock().remove(&self.id);
+    }
 }
 
 impl Sessions {
+    pub(crate) fn register_will_publisher(
+        self: &Arc<Self>,
+        client: &ClientId,
+        session: &Session,
+    ) -> Option<Box<dyn Send + Sync>> {
+        let id = (client.clone(), session.epoch);
+        let publisher = (session.principal.clone(), session.ip.parse().ok()?);
+        self.wills.publishers.lock().insert(id.clone(), publisher);
+        let sessions = Arc::clone(self);
+        Some(Box::new(PublisherGuard { sessions, id }))
+    }
+
+    pub(crate) fn will_publisher(&self, will: &Message) -> Option<(String, IpAddr)> {
+        let id = (will.publisher.clone()?, will.publisher_epoch()?);
+        self.wills.publishers.lock().get(&id).cloned()
+    }
+
     /// See [`Broker::set_will_authorizer`](crate::broker::Broker::set_will_authorizer).
     pub(crate) fn set_will_authorizer(&self, rights: Box<PolicyResolver>) {
         if self.wills.rights.set(rights).is_err() {
