@@ -1,11 +1,11 @@
 //! Three nodes and a real mosquitto, with mutual TLS and a password.
 
-use std::{fs, net::SocketAddr, path::Path, process::Command};
+use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
 
 use rustix::process::Signal;
 use serde_json::json;
 use umbel_testbed::{free_addresses, run_checked};
-use umbel_tests::{Cluster, Server, Session, TEST_TIMEOUT, TestCa};
+use umbel_tests::{Cluster, Node, Server, Session, TEST_TIMEOUT, TestCa};
 
 use crate::sinks::support::{Api, client, pem, publish};
 
@@ -172,4 +172,52 @@ fn another_node_receives(cluster: &mut Cluster, receiver: usize, open: SocketAdd
             .collect::<Vec<_>>()
     );
     api.wait_for_status("hub", |status| status["missing_nodes"] == json!([gone]));
+}
+
+#[test]
+#[ignore = "system: needs Mosquitto"]
+fn both_versions_take_a_message_once_from_filters_that_overlap_partly() {
+    let folder = tempfile::tempdir().unwrap();
+    let [open, secure] = free_addresses().unwrap();
+    let _broker = mosquitto(folder.path(), open, secure);
+    for version in ["5", "3.1.1"] {
+        let node = Node::start();
+        let api = Api(node.at.http);
+        let mut here = listener(node.at.mqtt, "in/#");
+        let mut there = listener(open, "out");
+        let spec = json!({
+            "type": "mqtt", "url": format!("mqtt://{open}"), "mqtt_version": version, "client_id": version,
+            "out": [{"filter": "out"}], "in": [{"filter": "in/a/+"}, {"filter": "in/+/b"}],
+        });
+        api.put("sinks/hub", &spec);
+        // Each filter has a topic that only it matches.
+        let markers = ["in/a/x", "in/x/b"];
+        for topic in markers {
+            umbel_tests::eventually(format_args!("a subscription for {topic}"), || {
+                publish(&mut there, topic, &json!(0));
+                std::iter::from_fn(|| here.message(Duration::from_millis(100)))
+                    .find(|one| one.topic == topic)
+            });
+        }
+
+        for topic in ["in/a/b", "in/a/b"].into_iter().chain(markers) {
+            publish(&mut there, topic, &json!(1));
+        }
+        let mut received = Vec::<String>::new();
+        while !markers
+            .iter()
+            .all(|topic| received.contains(&format!("{topic} 1")))
+        {
+            received.extend(next(&mut here, 1));
+        }
+        assert_eq!(
+            received.iter().filter(|one| *one == "in/a/b 1").count(),
+            2,
+            "{version}"
+        );
+
+        publish(&mut here, "out", &json!(2));
+        assert_eq!(next(&mut there, 1), ["out 2"]);
+        api.wait_for_delivered("hub", 1);
+    }
 }

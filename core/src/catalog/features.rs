@@ -28,6 +28,10 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
     // Release 0.3 would ignore such a policy, including its `Deny` statements.
     if spec.contains(SUBJECT_VARIABLE) {
         Some(SUBJECT_VARIABLE)
+    } else if matches!(kind, Kind::Policy | Kind::Template | Kind::Authority) {
+        ["NotResource", "topicfilter/$share/"]
+            .into_iter()
+            .find(|word| spec.contains(word))
     } else if kind == Kind::Type {
         crate::json::members(spec)
             .ok()?
@@ -38,6 +42,8 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
             .then_some("a keyword of this schema")
     } else if kind == Kind::Rule {
         crate::rules::needs_0_4(spec)
+    } else if kind == Kind::Sink {
+        crate::sinks::spec::needs_0_4(spec)
     } else if kind == Kind::Authorizer {
         crate::authorizers::needs_0_4(spec)
     } else if kind == Kind::Rollout {
@@ -129,6 +135,18 @@ mod tests {
     }
 
     #[test]
+    fn new_policy_resources_are_rejected_until_every_node_runs_0_4() {
+        for spec in [
+            r#"{"NotResource":"topic/a"}"#,
+            r#"{"Resource":"topicfilter/$share/g/a"}"#,
+        ] {
+            let change = change(Kind::Policy, Verb::Replace(spec.to_owned()));
+            assert!(change.check_release(Release::V0_3).is_err());
+            assert!(change.check_release(Release::V0_4).is_ok());
+        }
+    }
+
+    #[test]
     fn the_subject_variable_is_rejected_until_every_node_runs_0_4() {
         for kind in [Kind::Policy, Kind::Template] {
             let spec = r#"{"Resource":"topic/${umbel:Subject}"}"#;
@@ -144,6 +162,21 @@ mod tests {
             let change = change(Kind::Authorizer, Verb::Merge(format!(r#"{{"{field}":1}}"#)));
             assert_eq!(change.check_release(Release::V0_3).is_ok(), field == "url");
             assert!(change.check_release(Release::V0_4).is_ok(), "{field}");
+        }
+    }
+
+    #[test]
+    fn new_parts_of_sinks_are_rejected_until_every_node_runs_0_4() {
+        for (spec, is_new) in [
+            (r#"{"type":"sqs"}"#, true),
+            (r#"{"format":"plain"}"#, true),
+            (r#"{"compression":"none"}"#, true),
+            (r#"{"mqtt_version":5}"#, true),
+            (r#"{"format":"cloudevents","topic":"plain"}"#, false),
+        ] {
+            let change = change(Kind::Sink, Verb::Merge(spec.to_owned()));
+            assert_eq!(change.check_release(Release::V0_3).is_err(), is_new);
+            assert!(change.check_release(Release::V0_4).is_ok(), "{spec}");
         }
     }
 
@@ -182,6 +215,10 @@ mod tests {
     fn new_parts_of_rules_are_rejected_until_every_node_runs_0_4() {
         for (spec, is_new) in [
             (r#"{"any_device":true}"#, true),
+            (r#"{"merge_objects":true}"#, true),
+            (r#"{"error_action":{"resource":"f"}}"#, true),
+            (r#"{"actions":[{"topic":"${GET_THING_SHADOW(a)}"}]}"#, true),
+            (r#"{"sql":"SELECT get_thing_shadow(a)"}"#, true),
             (r#"{"sql":"SELECT a -- b"}"#, true),
             (r#"{"sql":"SELECT a IN (true)"}"#, true),
             (r#"{"sql":"SELECT a IN (topic(2))"}"#, true),

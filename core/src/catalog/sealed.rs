@@ -27,7 +27,19 @@ impl Kind {
     pub fn destination_fields(self) -> &'static [&'static str] {
         const KINDS: &[(Kind, &[&str])] = &[
             (Kind::Authorizer, &["type", "url", "ca"]),
-            (Kind::Sink, &["type", "url", "brokers", "tls", "ca", "sasl"]),
+            (
+                Kind::Sink,
+                &[
+                    "type",
+                    "url",
+                    "brokers",
+                    "tls",
+                    "ca",
+                    "sasl",
+                    "region",
+                    "access_key_id",
+                ],
+            ),
             (
                 Kind::Channel,
                 crate::alerts::channel_spec::DESTINATION_FIELDS,

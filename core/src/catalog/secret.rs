@@ -16,7 +16,14 @@ impl Kind {
             Self::Session => &["csrf", "previous", "secret"],
             Self::Authority => &["key"],
             Self::Channel => crate::alerts::channel_spec::SECRET_FIELDS,
-            Self::Sink => &["password", "key", "secret", "authorization"],
+            Self::Sink => &[
+                "password",
+                "key",
+                "secret",
+                "authorization",
+                "secret_access_key",
+                "session_token",
+            ],
             Self::Authorizer => &["authorization"],
             Self::Rule
             | Self::Artifact

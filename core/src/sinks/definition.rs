@@ -25,7 +25,8 @@ impl Sink {
     pub fn accepts_stream(&self, stream: &str, is_named_by_it: bool) -> bool {
         let takes_reports = match &self.target {
             Target::Kafka(kafka) => kafka.format != Format::F2Raw,
-            Target::Postgres(_) | Target::Webhook(_) => true,
+            Target::Postgres(_) => true,
+            Target::Webhook(webhook) => webhook.aws().is_none(),
             Target::Mqtt(_) => false,
         };
         let names = |named: &String| named == stream || named == "*";
@@ -136,6 +137,8 @@ pub enum Format {
     F2Raw,
     /// The `processed-iot-data` format and `decoded_data` table of the F2 controller pipeline.
     F2Processed,
+    /// The payload of a message, without an envelope.
+    Plain,
 }
 
 /// Numeric device and data point IDs used by the F2 controller pipeline.
@@ -158,6 +161,8 @@ pub struct Kafka {
     /// Replication factor. `None` uses the broker's default.
     pub replicas: Option<u16>,
     pub format: Format,
+    /// Kafka's name for the codec.
+    pub compression: &'static str,
     /// For [`Format::F2Processed`].
     pub ids: NumericIds,
     pub sasl: Option<Sasl>,
@@ -199,12 +204,65 @@ pub struct Webhook {
     pub authorization: Option<SecretText>,
     /// Delivery attempts for a record that the server fails on, before it becomes a dead letter.
     pub attempts: u32,
+    pub protocol: WebhookProtocol,
+}
+
+impl Webhook {
+    pub fn aws(&self) -> Option<&AwsTarget> {
+        match &self.protocol {
+            WebhookProtocol::Aws(target) => Some(target),
+            WebhookProtocol::CloudEvents | WebhookProtocol::Plain => None,
+        }
+    }
+}
+
+/// The encoding of a record as an HTTP request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WebhookProtocol {
+    CloudEvents,
+    Plain,
+    Aws(Box<AwsTarget>),
+}
+
+/// Settings of a sink that calls AWS. It has no other source of credentials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AwsTarget {
+    pub service: AwsService,
+    pub region: String,
+    /// The only function or queue. Without it, each rule action names one.
+    pub resource: Option<String>,
+    pub access_key_id: String,
+    pub secret_access_key: SecretText,
+    pub session_token: Option<SecretText>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AwsService {
+    Lambda,
+    Sqs,
+}
+
+impl AwsService {
+    /// The name in host names and signatures.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Lambda => "lambda",
+            Self::Sqs => "sqs",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MqttVersion {
+    V311,
+    V5,
 }
 
 /// Settings of a bridge to another MQTT broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bridge {
     pub address: Address,
+    pub version: MqttVersion,
     /// Prefix of the bridge's client IDs.
     pub client_id: Option<String>,
     pub username: Option<String>,

@@ -30,7 +30,7 @@ impl Mapping {
         (is_allowed && check_name(&mapped, &Limits::default()).is_ok()).then_some(mapped)
     }
 
-    fn rename(&self, topic: &str) -> Option<String> {
+    pub(super) fn rename(&self, topic: &str) -> Option<String> {
         let rest = topic.strip_prefix(&self.strip)?;
         Some(format!("{}{rest}", self.prefix))
     }

@@ -3,13 +3,14 @@
 //! status ([`Status`]).
 
 mod definition;
+pub mod filters;
 mod mapping;
 pub(crate) mod spec;
 mod status;
 
 pub use definition::{
-    Address, Bridge, Format, Kafka, NumericIds, OverflowPolicy, Postgres, Sasl, SecretText, Sink,
-    SpoolLimits, Target, Tls, Webhook,
+    Address, AwsService, AwsTarget, Bridge, Format, Kafka, MqttVersion, NumericIds, OverflowPolicy,
+    Postgres, Sasl, SecretText, Sink, SpoolLimits, Target, Tls, Webhook, WebhookProtocol,
 };
 pub use mapping::Mapping;
 pub use status::{DeadLetter, LastError, State, Status};

@@ -1,6 +1,7 @@
 //! Sink resources. This module checks only the PEM markers of certificates and does not parse them.
 
 mod address;
+mod aws;
 mod targets;
 
 use super::definition::{
@@ -47,11 +48,13 @@ const COMMON_FIELDS: [&str; 8] = [
 /// Parses the type-specific fields. Also returns whether the sink uses TLS.
 type TargetParser = fn(&Spec<'_>) -> Result<(Target, bool), InvalidField>;
 
-const TYPES: [(&str, (&[&str], TargetParser)); 4] = [
+const TYPES: [(&str, (&[&str], TargetParser)); 6] = [
     ("kafka", (&targets::KAFKA_FIELDS, targets::kafka)),
     ("postgres", (&targets::POSTGRES_FIELDS, targets::postgres)),
     ("webhook", (&targets::WEBHOOK_FIELDS, targets::webhook)),
     ("mqtt", (&targets::MQTT_FIELDS, targets::mqtt)),
+    ("lambda", (&aws::FIELDS, aws::lambda)),
+    ("sqs", (&aws::FIELDS, aws::sqs)),
 ];
 
 impl Sink {
@@ -76,15 +79,33 @@ impl Catalog {
     }
 }
 
+/// Names the part of a spec or merge patch that release 0.3 cannot read.
+pub(crate) fn needs_0_4(spec: &str) -> Option<&'static str> {
+    let spec = crate::json::members(spec).ok()?;
+    let text = |field: &str| spec.get(field).and_then(Json::as_str);
+    if matches!(text("type"), Some("lambda" | "sqs")) {
+        return Some("a sink that calls AWS");
+    }
+    if text("format") == Some("plain") {
+        return Some("the format `plain`");
+    }
+    ["compression", "mqtt_version"]
+        .into_iter()
+        .find(|field| spec.get(field).is_some())
+}
+
 pub(crate) fn read(spec: &Spec<'_>) -> Result<Sink, InvalidField> {
     let own = TYPES.iter().flat_map(|(_, (members, _))| *members);
     let mut all: Vec<&str> = COMMON_FIELDS.iter().chain(own).copied().collect();
     all.sort_unstable();
     all.dedup();
     spec.deny_unknown_fields(&all)?;
-    let (own, reader) = spec
-        .choice("type", &TYPES)?
-        .ok_or_else(|| spec.error("type", "is required: one of kafka, postgres, webhook, mqtt"))?;
+    let (own, reader) = spec.choice("type", &TYPES)?.ok_or_else(|| {
+        spec.error(
+            "type",
+            "is required: one of kafka, postgres, webhook, mqtt, lambda, sqs",
+        )
+    })?;
     let is_foreign = |member: &&str| !COMMON_FIELDS.contains(member) && !own.contains(member);
     let mut said = spec.fields().iter().map(|(member, _)| member.as_ref());
     if let Some(member) = said.find(is_foreign) {

@@ -3,6 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bytes::Bytes;
 use umbel_core::{json::write_string, message::Message, streams::Report, time::Timestamp};
 
 use crate::record::{Body, Record, RecordId};
@@ -96,6 +97,24 @@ pub(crate) fn cloud_event(record: &Record) -> String {
         .text("datacontenttype", "application/json")
         .value("data", umbel(record));
     out.end()
+}
+
+/// Returns the payload of a message. A report has none, so it uses the Umbel format.
+pub(crate) fn plain(record: &Record) -> Bytes {
+    match &record.body {
+        Body::Message(message) => message.payload.clone(),
+        Body::Report(..) => umbel(record).into(),
+    }
+}
+
+/// Content type of [`plain`], as in the `http` action of AWS.
+pub(crate) fn plain_content_type(record: &Record) -> &'static str {
+    if let Body::Message(message) = &record.body
+        && serde_json::from_slice::<serde::de::IgnoredAny>(&message.payload).is_err()
+    {
+        return "application/octet-stream";
+    }
+    "application/json"
 }
 
 /// The event that a connection test sends. It has no data.

@@ -244,8 +244,9 @@ impl Producer {
     }
 
     /// Encodes a record as Kafka keys and values.
-    fn encode(&self, record: &Record) -> Vec<(String, String)> {
-        match (self.target.format, &record.body) {
+    fn encode(&self, record: &Record) -> Vec<(String, Vec<u8>)> {
+        let texts = match (self.target.format, &record.body) {
+            (Format::Plain, _) => return vec![(record.key(), format::plain(record).into())],
             (Format::Umbel, _) => vec![(record.key(), format::umbel(record))],
             (Format::CloudEvents, _) => vec![(record.key(), format::cloud_event(record))],
             (Format::F2Raw, Body::Message(message)) => f2::raw(message).into_iter().collect(),
@@ -253,16 +254,19 @@ impl Producer {
                 f2::processed(report, topic, record.ids.as_ref(), &self.target.ids)
             },
             (Format::F2Raw | Format::F2Processed, _) => Vec::new(),
-        }
+        };
+        texts
+            .into_iter()
+            .map(|(key, value)| (key, value.into_bytes()))
+            .collect()
     }
 
     fn enqueue(&self, record: &Record) -> Result<Vec<DeliveryFuture>, KafkaError> {
         let id = record.id.to_string();
-        let is_event = self.target.format == Format::CloudEvents;
-        let content = if is_event {
-            format::CLOUD_EVENTS
-        } else {
-            "application/json"
+        let content = match self.target.format {
+            Format::CloudEvents => format::CLOUD_EVENTS,
+            Format::Plain => format::plain_content_type(record),
+            Format::Umbel | Format::F2Raw | Format::F2Processed => "application/json",
         };
         let headers = [
             ("content-type", content),
@@ -270,7 +274,7 @@ impl Producer {
             ("umbel-late", "true"),
         ];
         let headers = headers.iter().take(2 + usize::from(record.is_late));
-        let enqueue = |(key, value): (String, String)| {
+        let enqueue = |(key, value): (String, Vec<u8>)| {
             let headers = headers
                 .clone()
                 .fold(OwnedHeaders::new(), |all, &(key, value)| {
@@ -406,8 +410,6 @@ fn config(target: &Kafka, tls: Option<&Tls>) -> ClientConfig {
         config.set(key, value);
     }
     let brokers: Vec<_> = target.brokers.iter().map(ToString::to_string).collect();
-    // Consumers in Python read gzip without another package.
-    let is_f2 = matches!(target.format, Format::F2Raw | Format::F2Processed);
     let protocol = match (&target.sasl, tls) {
         (None, None) => "plaintext",
         (None, Some(_)) => "ssl",
@@ -416,7 +418,7 @@ fn config(target: &Kafka, tls: Option<&Tls>) -> ClientConfig {
     };
     config
         .set("bootstrap.servers", brokers.join(","))
-        .set("compression.type", if is_f2 { "gzip" } else { "lz4" })
+        .set("compression.type", target.compression)
         .set("security.protocol", protocol);
     if let Some(sasl) = &target.sasl {
         config
@@ -493,6 +495,7 @@ mod tests {
             partitions: 1,
             replicas: None,
             format: Format::Umbel,
+            compression: "snappy",
             ids: NumericIds::default(),
             sasl: None,
         };

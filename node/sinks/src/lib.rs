@@ -12,6 +12,7 @@
 //!
 //! [`Host`] abstracts the catalog, the cluster and the clock.
 
+mod aws;
 mod bridge;
 mod classify;
 mod connection;

@@ -33,7 +33,7 @@ use umbel_core::{
 };
 
 use crate::{
-    bridge, connection,
+    aws, bridge, connection,
     delivery::Delivery,
     format,
     host::Host,
@@ -360,6 +360,7 @@ impl Sinks {
         &self,
         sink: &Name,
         rule: &Name,
+        resource: Option<&str>,
         message: &Message,
         id: Option<changes::RecordId>,
     ) -> Result<SpoolFuture, String> {
@@ -381,6 +382,11 @@ impl Sinks {
             running
                 .queue
                 .push(|out| put_report(out, id, &message.topic, &report, None))
+        } else if let Target::Webhook(webhook) = &running.sink.target
+            && let Some(target) = webhook.aws()
+        {
+            let addressed = aws::with_resource(target, message, resource)?;
+            running.queue.push(|out| put_message(out, id, &addressed))
         } else {
             running.queue.push(|out| put_message(out, id, message))
         };

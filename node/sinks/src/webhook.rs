@@ -1,4 +1,4 @@
-//! One signed request for each record, in the structured mode of `CloudEvents`.
+//! One signed request for each record: a `CloudEvents` event, the plain payload, or a call to AWS.
 
 use std::{
     collections::BTreeMap,
@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all, pending};
 use http_body_util::Full;
 use hyper::{
@@ -15,21 +16,23 @@ use hyper::{
 };
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::Instant;
-use umbel_core::sinks::Webhook;
+use umbel_core::sinks::{AwsTarget, Webhook, WebhookProtocol};
 use umbel_web::{ResponseLimits, WebClient, WebResponse, webhook::SigningKey};
 
 use crate::{
+    aws::{self, AwsError},
     classify::ErrorClass,
     connection::{Connection, InFlightRecord, Outcome, SendError},
-    format::{CLOUD_EVENTS, cloud_event, test_event},
+    format::{CLOUD_EVENTS, cloud_event, plain, plain_content_type, test_event},
     host::Host,
-    record::RecordId,
+    record::{Record, RecordId},
 };
 
 /// Number of concurrent requests. The requests for one device are sequential.
 const LANES: u64 = 8;
+const EXCERPT_BYTES_MAX: usize = 200;
 const BOUNDS: ResponseLimits = ResponseLimits {
-    bytes: 200,
+    bytes: 1024,
     time: Duration::from_secs(15),
 };
 
@@ -65,23 +68,32 @@ impl Endpoint {
     /// Sends records in order, and stops at the first one that needs a retry.
     async fn send_in_order(&self, items: Vec<&mut InFlightRecord>) -> Result<(), SendError> {
         for item in items {
-            let request = self.request(item.record.id, cloud_event(&item.record))?;
+            let record = &item.record;
+            let request = match &self.target.protocol {
+                WebhookProtocol::CloudEvents => {
+                    self.request(record.id, CLOUD_EVENTS, cloud_event(record).into())?
+                },
+                WebhookProtocol::Plain => {
+                    self.request(record.id, plain_content_type(record), plain(record))?
+                },
+                WebhookProtocol::Aws(target) => match self.aws(target).delivery(record) {
+                    Ok(request) => request,
+                    Err(why) => {
+                        item.outcome = Some(Outcome::Refused(why));
+                        continue;
+                    },
+                },
+            };
+
             item.sent_at = Instant::now();
-            let (verdict, failure, said) = match self.web.call(request, BOUNDS).await {
+            let (verdict, failure, excerpt) = match self.web.call(request, BOUNDS).await {
                 Ok(answer) if answer.status.is_success() => {
                     item.outcome = Some(Outcome::Delivered);
                     continue;
                 },
                 Ok(answer) => {
-                    let failure = SendError {
-                        detail: format!("the endpoint answered {}", answer.status),
-                        retry_after: answer.retry_after,
-                    };
-                    (
-                        ErrorClass::from_http(answer.status),
-                        failure,
-                        self.body_excerpt(&answer),
-                    )
+                    let (class, failure) = self.classify(&answer);
+                    (class, failure, self.body_excerpt(&answer))
                 },
                 Err(silence) => {
                     let failure = format!("the endpoint does not answer: {silence}").into();
@@ -93,7 +105,7 @@ impl Endpoint {
                     (verdict, failure, String::new())
                 },
             };
-            let why = || format!("{}{said}", failure.detail);
+            let why = || format!("{}{excerpt}", failure.detail);
             match verdict {
                 ErrorClass::DeadLetter => item.outcome = Some(Outcome::Refused(why())),
                 ErrorClass::Suspect => {
@@ -106,13 +118,42 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Sends one test event, signed like a record.
+    fn classify(&self, response: &WebResponse) -> (ErrorClass, SendError) {
+        let (class, cause) = match self.target.aws() {
+            Some(target) => {
+                let error = AwsError::of(response);
+                (error.class(target), format!(" ({error})"))
+            },
+            None => (ErrorClass::from_http(response.status), String::new()),
+        };
+        let failure = SendError {
+            detail: format!("the endpoint answered {}{cause}", response.status),
+            retry_after: response.retry_after,
+        };
+        (class, failure)
+    }
+
+    fn aws<'a>(&'a self, target: &'a AwsTarget) -> aws::RequestBuilder<'a> {
+        aws::RequestBuilder {
+            target,
+            endpoint: &self.target.url,
+            now: self.host.now(),
+        }
+    }
+
+    /// Sends one test request, signed like a record.
     pub(crate) async fn test(&self, id: RecordId) -> Result<String, String> {
-        let request = self.request(id, test_event(id, self.host.now()))?;
-        let answer = self.web.call(request, BOUNDS).await;
-        let status = answer
-            .map_err(|why| format!("the endpoint does not answer: {why}"))?
-            .status;
+        let request = match self.target.aws() {
+            Some(target) => self.aws(target).test()?,
+            None => self.request(id, CLOUD_EVENTS, test_event(id, self.host.now()).into())?,
+        };
+        let response = self.web.call(request, BOUNDS).await;
+        let response = response.map_err(|why| format!("the endpoint does not answer: {why}"))?;
+        if let Some(target) = self.target.aws() {
+            return aws::test_result(target, &response);
+        }
+
+        let status = response.status;
         let detail = format!("the endpoint answered {status} to a test event");
         if status.is_success() {
             Ok(detail)
@@ -121,40 +162,51 @@ impl Endpoint {
         }
     }
 
-    fn request(&self, id: RecordId, body: String) -> Result<Request<Full<bytes::Bytes>>, String> {
+    fn request(
+        &self,
+        id: RecordId,
+        content_type: &str,
+        body: Bytes,
+    ) -> Result<Request<Full<Bytes>>, String> {
         let mut request = Request::post(&self.target.url)
-            .header(CONTENT_TYPE, CLOUD_EVENTS)
+            .header(CONTENT_TYPE, content_type)
+            .header("umbel-id", id.to_string())
             .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
         if let Some(authorization) = &self.target.authorization {
             request = request.header(AUTHORIZATION, authorization.expose());
         }
         if let Some(key) = &self.key {
             let (id, now) = (id.to_string(), self.host.now().seconds());
-            for (name, value) in key.headers(&id, now, body.as_bytes()) {
+            for (name, value) in key.headers(&id, now, &body) {
                 request = request.header(name, value);
             }
         }
-        let request = request.body(Full::from(body));
+        let request = request.body(Full::new(body));
         request.map_err(|error| format!("cannot build the request: {error}"))
     }
 
     /// Returns a colon and the start of the response body, for a dead letter. Truncates the body
     /// where it appears to echo the credentials.
     fn body_excerpt(&self, answer: &WebResponse) -> String {
-        let mut said = String::from_utf8_lossy(&answer.body).trim().to_owned();
-        if let Some(authorization) = &self.target.authorization {
+        let mut excerpt = String::from_utf8_lossy(&answer.body).trim().to_owned();
+        excerpt.truncate(excerpt.floor_char_boundary(EXCERPT_BYTES_MAX));
+        let session_token = self
+            .target
+            .aws()
+            .and_then(|target| target.session_token.as_ref());
+        if let Some(authorization) = self.target.authorization.as_ref().or(session_token) {
             let token = authorization
                 .expose()
                 .rsplit(' ')
                 .next()
                 .unwrap_or_default();
             let beginning = token.get(..6).unwrap_or(token);
-            said.truncate(said.find(beginning).unwrap_or(said.len()));
+            excerpt.truncate(excerpt.find(beginning).unwrap_or(excerpt.len()));
         }
-        if said.is_empty() {
-            said
+        if excerpt.is_empty() {
+            excerpt
         } else {
-            format!(": {said}")
+            format!(": {excerpt}")
         }
     }
 }

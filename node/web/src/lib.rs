@@ -18,6 +18,7 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::timeout;
+pub use umbel_pki::sigv4;
 
 pub use self::tls::{TlsError, client_config};
 

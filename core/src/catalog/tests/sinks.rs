@@ -41,9 +41,36 @@ fn tls_is_the_default_for_remote_servers() {
     assert!(!has_tls(r#""brokers":["127.0.0.1"]"#));
 }
 
+#[test]
+fn kafka_keeps_its_codecs_unless_compression_is_set() {
+    for (field, codec) in [
+        (r#""format":"umbel""#, "lz4"),
+        (r#""format":"f2-raw""#, "gzip"),
+        (r#""compression":"none""#, "none"),
+    ] {
+        let spec = format!(r#"{{"type":"kafka","brokers":"a","topic":"t",{field}}}"#);
+        assert!(matches!(sink(&spec).target, Target::Kafka(kafka) if kafka.compression == codec));
+    }
+}
+
 /// A spec, its invalid field, and a substring of the expected error.
 const INVALID_SPECS: &[(&str, &str, &str)] = &[
     (r#""url":"https://h""#, "type", "kafka"),
+    (
+        r#""type":"sqs","region":"a.example/1""#,
+        "region",
+        "AWS region",
+    ),
+    (
+        r#""type":"lambda","region":"us-east-1""#,
+        "access_key_id",
+        "required",
+    ),
+    (
+        r#""type":"mqtt","url":"mqtts://h","mqtt_version":"3.1.1","out":[{"filter":"+","prefix":"a/"}],"in":[{"filter":"+/b"}]"#,
+        "in",
+        "each direction",
+    ),
     (r#""type":"webhook","url":"http://h/""#, "url", "tls: false"),
     (r#""type":"webhook","url":"h/x""#, "url", "https://"),
     (

@@ -8,20 +8,24 @@ use super::{
     filter, parse_one_or_many,
 };
 use crate::{
+    json::Json,
     resource::{InvalidField, Spec, is_plaintext},
     sinks::{
         definition::{
-            Address, Bridge, Format, Kafka, NumericIds, Postgres, Sasl, SecretText, Target, Webhook,
+            Address, Bridge, Format, Kafka, MqttVersion, NumericIds, Postgres, Sasl, SecretText,
+            Target, Webhook, WebhookProtocol,
         },
+        filters::overlap,
         mapping::Mapping,
     },
 };
 
-pub(crate) const KAFKA_FIELDS: [&str; 11] = [
+pub(crate) const KAFKA_FIELDS: [&str; 12] = [
     "brokers",
     "topic",
     "partitions",
     "replicas",
+    "compression",
     "format",
     "ids",
     "sasl",
@@ -41,22 +45,33 @@ pub(crate) const POSTGRES_FIELDS: [&str; 9] = [
     "compress_after",
     "streams",
 ];
-pub(crate) const WEBHOOK_FIELDS: [&str; 6] = [
+pub(crate) const WEBHOOK_FIELDS: [&str; 7] = [
     "url",
+    "format",
     "secret",
     "authorization",
     "attempts",
     "streams",
     "topics",
 ];
-pub(crate) const MQTT_FIELDS: [&str; 6] = ["url", "client_id", "username", "password", "out", "in"];
+pub(crate) const MQTT_FIELDS: [&str; 7] = [
+    "url",
+    "mqtt_version",
+    "client_id",
+    "username",
+    "password",
+    "out",
+    "in",
+];
 
-const FORMATS: [(&str, Format); 4] = [
+const FORMATS: [(&str, Format); 5] = [
     ("umbel", Format::Umbel),
     ("f2-processed", Format::F2Processed),
     ("f2-raw", Format::F2Raw),
     ("cloudevents", Format::CloudEvents),
+    ("plain", Format::Plain),
 ];
+const CODECS: [&str; 4] = ["none", "gzip", "snappy", "lz4"];
 const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
 const DAY: Duration = Duration::from_hours(24);
 
@@ -90,10 +105,18 @@ pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
         partitions: spec.integer("partitions", 1..=1024)?.unwrap_or(6),
         replicas: spec.integer("replicas", 1..=16)?,
         format,
+        compression: compression(spec, format)?,
         ids: ids(spec, format)?.unwrap_or_default(),
         sasl: sasl(spec)?,
     };
     Ok((Target::Kafka(kafka), has_tls))
+}
+
+fn compression(spec: &Spec<'_>, format: Format) -> Result<&'static str, InvalidField> {
+    // Consumers in Python read gzip without another package.
+    let is_f2 = matches!(format, Format::F2Raw | Format::F2Processed);
+    let codec = spec.choice("compression", &CODECS.map(|codec| (codec, codec)))?;
+    Ok(codec.unwrap_or(if is_f2 { "gzip" } else { "lz4" }))
 }
 
 fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, InvalidField> {
@@ -214,16 +237,26 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
         let detail = "must be one line of ASCII, like `Bearer TOKEN`";
         return Err(spec.error("authorization", detail));
     }
+    let protocol = match spec.text("format")? {
+        None => WebhookProtocol::CloudEvents,
+        Some("plain") => WebhookProtocol::Plain,
+        Some(_) => return Err(spec.error("format", "must be `plain`, or omitted for CloudEvents")),
+    };
     let webhook = Webhook {
         url: url.whole.to_owned(),
         secret: secret(spec, "secret")?,
         authorization,
-        attempts: spec.integer("attempts", 1..=100)?.unwrap_or(10),
+        attempts: attempts(spec)?,
+        protocol,
     };
     Ok((
         Target::Webhook(webhook),
         tls_of_scheme(spec, &url, "https")?,
     ))
+}
+
+pub(super) fn attempts(spec: &Spec<'_>) -> Result<u32, InvalidField> {
+    Ok(spec.integer("attempts", 1..=100)?.unwrap_or(10))
 }
 
 pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
@@ -233,6 +266,7 @@ pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     }
     let has_tls = tls_of_scheme(spec, &url, "mqtts")?;
     let bridge = Bridge {
+        version: mqtt_version(spec)?,
         client_id: spec.text_up_to("client_id", 100)?.map(str::to_owned),
         username: username(spec, &url)?,
         password: secret(spec, "password")?,
@@ -247,7 +281,37 @@ pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     if bridge.password.is_some() && bridge.username.is_none() {
         return Err(spec.error("username", "is required with `password`"));
     }
+    if bridge.version == MqttVersion::V311
+        && let Some(filter) = echoing_filter(&bridge)
+    {
+        let detail = format!(
+            "`{filter}` would receive the messages of `out` again, and MQTT 3.1.1 cannot mark them: use separate remote topics for each direction"
+        );
+        return Err(spec.error("in", detail));
+    }
     Ok((Target::Mqtt(bridge), has_tls))
+}
+
+fn mqtt_version(spec: &Spec<'_>) -> Result<MqttVersion, InvalidField> {
+    // YAML reads an unquoted 5 as a number.
+    if let Some(Json::Number(number)) = spec.fields().get("mqtt_version")
+        && number.as_u64() == Some(5)
+    {
+        return Ok(MqttVersion::V5);
+    }
+    let versions = [("5", MqttVersion::V5), ("3.1.1", MqttVersion::V311)];
+    Ok(spec
+        .choice("mqtt_version", &versions)?
+        .unwrap_or(MqttVersion::V5))
+}
+
+/// Finds an inbound filter that matches a remote topic of an outbound mapping.
+fn echoing_filter(bridge: &Bridge) -> Option<&str> {
+    bridge.outbound.iter().find_map(|outbound| {
+        let remote = outbound.rename(outbound.filter.as_str())?;
+        let mut filters = bridge.inbound.iter().map(|inbound| inbound.filter.as_str());
+        filters.find(|filter| overlap(&remote, filter))
+    })
 }
 
 fn mappings(spec: &Spec<'_>, member: &str) -> Result<Vec<Mapping>, InvalidField> {
@@ -296,7 +360,7 @@ fn username(spec: &Spec<'_>, url: &Url<'_>) -> Result<Option<String>, InvalidFie
     }
 }
 
-fn explicit_tls(spec: &Spec<'_>) -> Result<Option<bool>, InvalidField> {
+pub(super) fn explicit_tls(spec: &Spec<'_>) -> Result<Option<bool>, InvalidField> {
     let said = spec.fields().get("tls").map(|_| spec.flag("tls"));
     said.transpose()
 }
@@ -307,7 +371,11 @@ fn is_tls_default(spec: &Spec<'_>, servers: &[Address]) -> bool {
     has("ca") || has("certificate") || !servers.iter().all(Address::is_loopback)
 }
 
-fn tls_of_scheme(spec: &Spec<'_>, url: &Url<'_>, secure: &str) -> Result<bool, InvalidField> {
+pub(super) fn tls_of_scheme(
+    spec: &Spec<'_>,
+    url: &Url<'_>,
+    secure: &str,
+) -> Result<bool, InvalidField> {
     let is_on = url.scheme == secure;
     match explicit_tls(spec)? {
         Some(said) if said != is_on => Err(spec.error("tls", "contradicts the scheme of `url`")),

@@ -67,7 +67,7 @@ export const KINDS: Record<string, Kind> = {
   sinks: {
     label: 'Sinks',
     singular: 'sink',
-    about: 'A sink forwards telemetry to Kafka, Postgres, a webhook or another broker.',
+    about: 'A sink forwards telemetry to Kafka, Postgres, a webhook, Lambda, SQS or another broker.',
     columns: ['type', 'streams', 'topics'],
     example: { type: 'webhook', url: 'http://localhost:9000/telemetry', streams: ['*'] },
   },

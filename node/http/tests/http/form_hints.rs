@@ -67,6 +67,8 @@ fn examples() -> [(Kind, &'static str, Value); 3] {
         {"type": "postgres", "url": "postgres://me@example.com/db"},
         {"type": "webhook", "url": url},
         {"type": "mqtt", "url": "mqtts://example.com", "out": [{"filter": "a"}]},
+        {"type": "lambda", "region": "us-east-1", "access_key_id": "a", "secret_access_key": "b"},
+        {"type": "sqs", "region": "us-east-1", "access_key_id": "a", "secret_access_key": "b"},
     ]);
     [
         (Kind::AlertRule, "AlertRuleSpec", rules),

@@ -4,15 +4,21 @@
 //! locally. The remote broker therefore queues messages while no node is connected, and two nodes
 //! that both consider themselves the receiver get no duplicates.
 
-use std::{collections::BTreeSet, convert::Infallible, pin::pin, sync::OnceLock, time::Duration};
-
-use futures_util::{StreamExt as _, stream};
-use rumqttc::v5::{
-    AsyncClient, Event, EventLoop,
-    mqttbytes::{
-        QoS,
-        v5::{Filter, Packet, Publish, RetainForwardRule, SubscribeReasonCode},
+use std::{
+    convert::Infallible,
+    pin::pin,
+    sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, future::select_all, stream};
+use rumqttc::v5::mqttbytes::{
+    QoS,
+    v5::{Publish, SubscribeReasonCode},
 };
 use tokio::{
     sync::{Mutex, mpsc},
@@ -21,11 +27,15 @@ use tokio::{
 use umbel_core::{
     ids::{ClientId, Name, ShardId},
     message::{Message, Properties, Qos},
-    sinks::{Bridge, Mapping, Target},
-    topic::{device_scope, mix},
+    sinks::{Bridge, Mapping, Target, filters::subscription_groups},
+    topic::{Filter, device_scope, mix},
 };
 
-use super::{PUBLISHER_PREFIX, VIA, explain, options, truncate_name};
+use super::{
+    PUBLISHER_PREFIX, VIA,
+    client::{Client, Event, Events, Options, PACKET_BYTES_MAX},
+    client_id, truncate_name,
+};
 use crate::{
     connection::tls_config,
     delivery::BACKOFF,
@@ -36,15 +46,8 @@ use crate::{
 
 /// Maximum concurrent local publishes.
 const IN_FLIGHT_MAX: u16 = 64;
-/// Acknowledgements that wait for the socket. Mosquitto before 2.0.13 ignores Receive Maximum, and rumqttc reads up to nine
-/// packets for each that it writes, so most of a backlog waits here. The queue allocates only what it holds.
-const ACKNOWLEDGEMENTS_MAX: usize = 1 << 18;
 /// Number of devices whose requests can be in flight concurrently.
 const LANES: u16 = 16;
-/// The remote broker drops larger packets.
-const PACKET_BYTES_MAX: u32 = 1 << 20;
-/// Session expiry interval requested from the remote broker.
-const SESSION_SECONDS: u32 = 86_400;
 const DELAY_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -76,12 +79,20 @@ pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
     }
 }
 
+/// One connection.
 struct Session<'a> {
     queue: &'a Queue,
-    target: Bridge,
-    cluster: String,
+    target: &'a Bridge,
+    cluster: &'a str,
+    filters: &'a [Filter],
+    /// The filters of earlier connections, which take the messages that this one also receives.
+    earlier: &'a [Vec<Filter>],
+    /// The number of the bridge's connections that wait for their SUBACK.
+    unconfirmed: &'a AtomicUsize,
+    /// The filters of all connections that the broker rejected.
+    rejected: &'a parking_lot::Mutex<Vec<Filter>>,
     publisher: Option<ClientId>,
-    client: AsyncClient,
+    client: Client,
     /// The mutexes are FIFO, which preserves the order within a lane.
     lanes: Vec<Mutex<()>>,
     /// Once set, nothing more is published, because the broker will redeliver it.
@@ -94,106 +105,135 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
         return Err("the sink is no longer a bridge".to_owned());
     };
     let tls = tls_config(sink.tls.as_ref()).await?;
-    let mut options = options((name, &target), tls, &cluster, "in");
-    options
-        .set_clean_start(false)
-        .set_session_expiry_interval(Some(SESSION_SECONDS))
-        .set_receive_maximum(Some(IN_FLIGHT_MAX))
-        .set_max_packet_size(Some(PACKET_BYTES_MAX))
-        .set_outgoing_inflight_upper_limit(IN_FLIGHT_MAX)
-        .set_manual_acks(true);
-    let (client, events) = AsyncClient::new(options, ACKNOWLEDGEMENTS_MAX);
-    let (subscribed, covered) = subscriptions(&target.inbound);
-    for filter in covered {
-        // The persistent session may still have it.
-        client
-            .try_unsubscribe(filter)
-            .map_err(|error| error.to_string())?;
-    }
-    let filters = subscribed.iter().map(|filter| Filter {
-        preserve_retain: true,
-        retain_forward_rule: RetainForwardRule::OnNewSubscribe,
-        ..Filter::new(*filter, QoS::AtLeastOnce)
-    });
-    let asked = client.try_subscribe_many(filters.collect::<Vec<_>>());
-    asked.map_err(|error| error.to_string())?;
-    let session = Session {
-        queue,
-        target,
-        cluster,
-        publisher: ClientId::parse(&format!("{PUBLISHER_PREFIX}{}", truncate_name(name))).ok(),
-        client,
-        lanes: (0..LANES).map(|_| Mutex::default()).collect(),
-        failure: OnceLock::new(),
+    let connect = |role: String| {
+        let options = Options {
+            target: &target,
+            tls: tls.clone(),
+            client_id: client_id(name, &target, &cluster, &role),
+            in_flight_max: IN_FLIGHT_MAX,
+            is_inbound: true,
+        };
+        Box::pin(options.connect())
     };
-    // Use two loops, so that a completed publish does not cancel the event loop in the middle of a
-    // packet.
-    let (arrived, arrivals) = mpsc::channel(IN_FLIGHT_MAX.into());
-    tokio::select! {
-        ended = Box::pin(session.read(events, arrived)) => ended,
-        ended = Box::pin(session.publish_all(arrivals)) => ended,
-    }
-}
 
-/// Splits the filters into those to subscribe to, and those that another one covers. Mosquitto sends a message once for each
-/// subscription that matches.
-fn subscriptions(mappings: &[Mapping]) -> (Vec<&str>, Vec<&str>) {
-    let all: BTreeSet<_> = mappings.iter().map(|one| one.filter.as_str()).collect();
-    let is_needed = |filter: &&str| {
-        !all.iter()
-            .any(|other| other != filter && covers(other, filter))
-    };
-    all.iter().copied().partition(is_needed)
-}
-
-/// Whether `wide` matches every topic that `narrow` matches.
-fn covers(wide: &str, narrow: &str) -> bool {
-    // A wildcard matches no leading `$`, and a shared subscription gets only some messages.
-    if wide.starts_with('$') != narrow.starts_with('$') || wide.starts_with("$share/") {
-        return false;
-    }
-    let mut narrow = narrow.split('/');
-    for level in wide.split('/') {
-        match (level, narrow.next()) {
-            ("#", _) => return true,
-            ("+", Some(other)) if other != "#" => {},
-            (_, Some(other)) if level == other => {},
-            _ => return false,
+    let mut groups = subscription_groups(&target.inbound);
+    let first = connect("in".to_owned()).await?;
+    let mut links = vec![first];
+    while links.len() < groups.len() {
+        let role = format!("in-{}", links.len() + 1);
+        match connect(role).await {
+            Ok(link) => links.push(link),
+            // The broker may allow only one client ID. Duplicates are better than no messages.
+            Err(why) => {
+                queue.stats.record_error(&format!(
+                    "overlapping `in` filters share a connection, which can cause duplicates: {why}"
+                ));
+                let shared = groups.split_off(links.len() - 1).concat();
+                groups.push(shared);
+            },
         }
     }
-    narrow.next().is_none()
+    if groups.is_empty() {
+        return Err("the bridge no longer has `in`".to_owned());
+    }
+
+    let unconfirmed = AtomicUsize::new(links.len());
+    let rejected = parking_lot::Mutex::default();
+    let mut sessions = Vec::new();
+    for (index, (link, filters)) in links.into_iter().zip(&groups).enumerate() {
+        let session = Session {
+            queue,
+            target: &target,
+            cluster: &cluster,
+            filters,
+            earlier: groups.split_at(index).0,
+            unconfirmed: &unconfirmed,
+            rejected: &rejected,
+            publisher: ClientId::parse(&format!("{PUBLISHER_PREFIX}{}", truncate_name(name))).ok(),
+            client: link.client,
+            lanes: (0..LANES).map(|_| Mutex::default()).collect(),
+            failure: OnceLock::new(),
+        };
+        sessions.push(Box::pin(session.run(link.events)));
+    }
+    select_all(sessions).await.0
 }
 
 impl Session<'_> {
+    async fn run(self, events: Events) -> Result<Infallible, String> {
+        for mapping in &self.target.inbound {
+            // The persistent session may still have it.
+            if !self.filters.contains(&mapping.filter) {
+                self.client.unsubscribe(mapping.filter.as_str())?;
+            }
+        }
+        self.client
+            .subscribe(self.filters.iter().map(Filter::as_str))?;
+
+        // Use two loops, so that a completed publish does not cancel the event loop in the middle of a
+        // packet.
+        let (arrived, arrivals) = mpsc::channel(IN_FLIGHT_MAX.into());
+        tokio::select! {
+            ended = Box::pin(self.read(events, arrived)) => ended,
+            ended = Box::pin(self.publish_all(arrivals)) => ended,
+        }
+    }
+
     async fn read(
         &self,
-        mut events: EventLoop,
+        mut events: Events,
         arrived: mpsc::Sender<Publish>,
     ) -> Result<Infallible, String> {
         loop {
-            let event = Box::pin(events.poll()).await;
-            let event = event.map_err(|error| explain(&self.target, &error))?;
-            if let Event::Incoming(Packet::Publish(packet)) = event {
+            let event = events.poll().await?;
+            if let Event::Received(mut packet) = event {
+                self.discard_if_too_large(&mut packet);
                 arrived
-                    .send(packet)
+                    .send(*packet)
                     .await
                     .map_err(|error| error.to_string())?;
-            } else if let Event::Incoming(Packet::SubAck(answer)) = event {
-                self.subscribed(&answer.return_codes);
+            } else if let Event::Subscribed(codes) = event {
+                self.subscribed(&codes);
             }
         }
     }
 
+    /// Frees the content at once. The packet, without a topic, still waits for its turn to be acknowledged.
+    fn discard_if_too_large(&self, packet: &mut Publish) {
+        if packet.payload.len() > PACKET_BYTES_MAX as usize {
+            packet.topic = Bytes::new();
+            packet.payload = Bytes::new();
+            self.queue.stats.lost(LossReason::InboundRefused, 1);
+            self.queue
+                .stats
+                .record_error("an inbound message is larger than 1 MiB");
+        }
+    }
+
+    /// A message that matches none of `filters` was queued before they changed, and has no other copy.
+    fn is_duplicate(&self, packet: &Publish) -> bool {
+        let topic = str::from_utf8(&packet.topic).unwrap_or_default();
+        let matches = |filter: &Filter| filter.matches(topic);
+        let mut earlier = self.earlier.iter().flatten();
+        earlier.any(|filter| matches(filter) && !self.rejected.lock().contains(filter))
+            && self.filters.iter().any(matches)
+    }
+
     /// Handles the SUBACK. Granted filters keep working if another one is rejected.
     fn subscribed(&self, codes: &[SubscribeReasonCode]) {
-        let mut answers = subscriptions(&self.target.inbound).0.into_iter().zip(codes);
-        let refused = answers.find(|(_, code)| !matches!(code, SubscribeReasonCode::Success(_)));
-        let Some((filter, code)) = refused else {
-            return self.queue.stats.succeeded(Direction::In);
-        };
         let address = &self.target.address;
-        let why = format!("{address} refuses the subscription to `{filter}`: {code:?}");
-        self.queue.stats.failed(Direction::In, &why);
+        let mut rejected = self.rejected.lock();
+        for (filter, code) in self.filters.iter().zip(codes) {
+            if !matches!(code, SubscribeReasonCode::Success(_)) && !rejected.contains(filter) {
+                rejected.push(filter.clone());
+                let filter = filter.as_str();
+                let why = format!("{address} refuses the subscription to `{filter}`: {code:?}");
+                self.queue.stats.failed(Direction::In, &why);
+            }
+        }
+        if self.unconfirmed.fetch_sub(1, Ordering::Relaxed) == 1 && rejected.is_empty() {
+            self.queue.stats.succeeded(Direction::In);
+        }
     }
 
     async fn publish_all(
@@ -204,16 +244,18 @@ impl Session<'_> {
         let published = arrivals.map(|packet| self.publish(packet));
         let mut published = pin!(published.buffered(IN_FLIGHT_MAX.into()));
         while let Some(packet) = published.next().await {
-            let acknowledged = self.client.try_ack(&packet?);
-            acknowledged.map_err(|_full| {
-                "the broker sent more unacknowledged messages than allowed".to_owned()
-            })?;
+            if !self.client.acknowledge(&packet?) {
+                return Err("the broker sent more unacknowledged messages than allowed".to_owned());
+            }
         }
         Err("the connection ended".to_owned())
     }
 
     /// Publishes a message, and returns the packet once it can be acknowledged.
     async fn publish(&self, packet: Publish) -> Result<Publish, String> {
+        if packet.topic.is_empty() || self.is_duplicate(&packet) {
+            return Ok(packet);
+        }
         let stats = &self.queue.stats;
         let Some(message) = self.message(&packet) else {
             stats.skipped(1);
@@ -261,7 +303,7 @@ impl Session<'_> {
     fn message(&self, packet: &Publish) -> Option<Message> {
         let topic = Mapping::apply(&self.target.inbound, str::from_utf8(&packet.topic).ok()?)?;
         let said = packet.properties.clone().unwrap_or_default();
-        let is_ours = |(name, value): &(String, String)| name == VIA && *value == self.cluster;
+        let is_ours = |(name, value): &(String, String)| name == VIA && value == self.cluster;
         if said.user_properties.iter().any(is_ours) {
             return None;
         }
@@ -300,9 +342,9 @@ mod tests {
     };
     use umbel_core::{
         ids::NodeId,
-        sinks::{Address, OverflowPolicy, Sink, SpoolLimits},
+        sinks::{Address, MqttVersion, OverflowPolicy, Sink, SpoolLimits},
         time::Timestamp,
-        topic::{Filter as TopicFilter, Limits},
+        topic::Limits,
     };
 
     use super::*;
@@ -338,12 +380,13 @@ mod tests {
                     host: "127.0.0.1".to_owned(),
                     port: self.0,
                 },
+                version: MqttVersion::V5,
                 client_id: None,
                 username: None,
                 password: None,
                 outbound: Vec::new(),
                 inbound: vec![Mapping {
-                    filter: TopicFilter::parse("t", &Limits::default()).unwrap(),
+                    filter: Filter::parse("t", &Limits::default()).unwrap(),
                     strip: String::new(),
                     prefix: String::new(),
                 }],
@@ -412,18 +455,5 @@ mod tests {
             () = send_backlog(listener, BACKLOG) => {},
         }
         assert_eq!(queue.stats.status().received, u64::from(BACKLOG));
-    }
-
-    #[test]
-    fn a_filter_covers_another_if_it_matches_all_of_its_topics() {
-        for (wide, narrow) in [("a/#", "a/+/b"), ("a/#", "a"), ("+/+", "a/+"), ("#", "a/#")] {
-            assert!(
-                covers(wide, narrow) && !covers(narrow, wide),
-                "{wide} {narrow}"
-            );
-        }
-        for (one, other) in [("a/+", "+/b"), ("#", "$SYS/#"), ("a/+", "a/b/c")] {
-            assert!(!covers(one, other) && !covers(other, one), "{one} {other}");
-        }
     }
 }

@@ -3,15 +3,9 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use rumqttc::{
-    Outgoing,
-    v5::{
-        AsyncClient, Event, EventLoop,
-        mqttbytes::{
-            QoS,
-            v5::{Packet, PubAckReason, Publish, PublishProperties},
-        },
-    },
+use rumqttc::v5::mqttbytes::{
+    QoS,
+    v5::{PubAckReason, Publish, PublishProperties},
 };
 use rustls::ClientConfig;
 use tokio::time::timeout;
@@ -21,7 +15,11 @@ use umbel_core::{
     sinks::{Bridge, Mapping},
 };
 
-use super::{REQUESTS_MAX, VIA, explain, options};
+use super::{
+    VIA,
+    client::{Client, Event, Events, Link, Options},
+    client_id,
+};
 use crate::{
     classify::ErrorClass,
     connection::{Connection, InFlightRecord, Outcome, SendError},
@@ -44,8 +42,8 @@ pub(crate) struct Outbound {
     target: Bridge,
     cluster: String,
     host: Arc<dyn Host>,
-    client: AsyncClient,
-    events: EventLoop,
+    client: Client,
+    events: Events,
     window: usize,
     packet_bytes_max: usize,
     can_retain: bool,
@@ -62,20 +60,27 @@ impl Outbound {
         host: Arc<dyn Host>,
     ) -> Result<Self, String> {
         let role = format!("{role}-{}", host.node().0);
-        let mut options = options((sink, &target), tls, &cluster, &role);
-        options.set_outgoing_inflight_upper_limit(WINDOW_MAX);
-        let (client, mut events) = AsyncClient::new(options, REQUESTS_MAX);
-        let first = Box::pin(events.poll()).await;
-        let Event::Incoming(Packet::ConnAck(answer)) = first.map_err(|e| explain(&target, &e))?
-        else {
-            return Err(format!("{} did not answer with CONNACK", target.address));
+        let options = Options {
+            target: &target,
+            tls,
+            client_id: client_id(sink, &target, &cluster, &role),
+            in_flight_max: WINDOW_MAX,
+            is_inbound: false,
         };
-        let said = answer.properties.as_ref();
-        if said.is_some_and(|said| said.max_qos == Some(0)) {
+        let Link {
+            client,
+            events,
+            limits,
+        } = Box::pin(options.connect()).await?;
+
+        let limits = limits.as_deref();
+        if limits.is_some_and(|limits| limits.max_qos == Some(0)) {
             return Err(format!("{} does not support QoS 1", target.address));
         }
-        let window = said.and_then(|said| said.receive_max).unwrap_or(WINDOW_MAX);
-        let bytes_max = said.and_then(|said| said.max_packet_size?.try_into().ok());
+        let window = limits
+            .and_then(|limits| limits.receive_max)
+            .unwrap_or(WINDOW_MAX);
+        let bytes_max = limits.and_then(|limits| limits.max_packet_size?.try_into().ok());
         Ok(Self {
             target,
             cluster,
@@ -84,7 +89,7 @@ impl Outbound {
             events,
             window: window.clamp(1, WINDOW_MAX).into(),
             packet_bytes_max: bytes_max.unwrap_or(usize::MAX),
-            can_retain: said.is_none_or(|said| said.retain_available != Some(0)),
+            can_retain: limits.is_none_or(|limits| limits.retain_available != Some(0)),
         })
     }
 
@@ -155,16 +160,7 @@ impl Outbound {
                 return Ok(false);
             },
         };
-        let topic = String::from_utf8_lossy(&packet.topic).into_owned();
-        let said = packet.properties.unwrap_or_default();
-        let queued = self.client.try_publish_with_properties(
-            topic,
-            packet.qos,
-            packet.retain,
-            packet.payload,
-            said,
-        );
-        queued.map(|()| true).map_err(|error| error.to_string())
+        self.client.publish(packet).map(|()| true)
     }
 
     /// Sends with a sliding window that advances only when its oldest record is acknowledged. This
@@ -196,18 +192,17 @@ impl Outbound {
             if window.is_empty() {
                 return Ok(());
             }
-            let event = timeout(ACK_TIMEOUT, Box::pin(self.events.poll())).await;
+            let event = timeout(ACK_TIMEOUT, self.events.poll()).await;
             let event =
-                event.map_err(|_late| format!("{} does not answer", self.target.address))?;
-            let event = event.map_err(|error| explain(&self.target, &error))?;
-            if let Event::Outgoing(Outgoing::Publish(id)) = event {
+                event.map_err(|_late| format!("{} does not answer", self.target.address))??;
+            if let Event::Sent(id) = event {
                 if let Some((unsent, _)) = window.iter_mut().find(|(id, _)| id.is_none()) {
                     *unsent = Some(id);
                 }
-            } else if let Event::Incoming(Packet::PubAck(answer)) = event
-                && let Some((_, item)) = window.iter_mut().find(|(id, _)| *id == Some(answer.pkid))
+            } else if let Event::Acknowledged(packet_id, reason) = event
+                && let Some((_, item)) = window.iter_mut().find(|(id, _)| *id == Some(packet_id))
             {
-                item.outcome = Some(self.outcome(answer.reason)?);
+                item.outcome = Some(self.outcome(reason)?);
             }
         }
     }
@@ -249,6 +244,6 @@ impl Connection for Outbound {
     }
 
     fn idle(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async { while Box::pin(self.events.poll()).await.is_ok() {} })
+        Box::pin(async { while self.events.poll().await.is_ok() {} })
     }
 }

@@ -15,8 +15,8 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields)]
 #[expect(dead_code, reason = "describes what core checks")]
 pub(crate) struct SinkSpec {
-    /// `kafka`, `postgres`, `webhook` or `mqtt`.
-    #[schema(pattern = "^(kafka|postgres|webhook|mqtt)$")]
+    /// `kafka`, `postgres`, `webhook`, `mqtt`, `lambda` or `sqs`.
+    #[schema(pattern = "^(kafka|postgres|webhook|mqtt|lambda|sqs)$")]
     r#type: String,
     /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 1024)]
@@ -35,6 +35,7 @@ pub(crate) struct SinkSpec {
     #[schema(required = false, max_items = 64)]
     topics: Vec<String>,
     /// For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`.
+    /// For `lambda` and `sqs`: an endpoint that replaces the one of the region.
     #[schema(required = false)]
     url: String,
     /// Whether to use TLS. Default: true, unless the server is on the same machine.
@@ -70,8 +71,12 @@ pub(crate) struct SinkSpec {
     /// For `kafka`: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`.
     #[schema(required = false)]
     sasl: String,
-    /// For `kafka`: `umbel`, `cloudevents`, `f2-raw` or `f2-processed`. For `postgres`: `umbel` or `f2-processed`.
-    #[schema(required = false, default = "umbel")]
+    /// For `kafka`: `none`, `gzip`, `snappy` or `lz4`. Default: `lz4`, or `gzip` with an F2 format.
+    #[schema(required = false)]
+    compression: String,
+    /// For `kafka`: `umbel` (default), `cloudevents`, `plain`, `f2-raw` or `f2-processed`. For `postgres`: `umbel` (default) or
+    /// `f2-processed`. For `webhook`: `plain` posts the payload without an envelope.
+    #[schema(required = false)]
     format: String,
     /// For the format `f2-processed`: the numeric IDs of devices and data points.
     #[schema(required = false)]
@@ -91,9 +96,27 @@ pub(crate) struct SinkSpec {
     /// For `webhook`: the value of the `Authorization` header. Stored encrypted and shown as `set`.
     #[schema(required = false, format = Password)]
     authorization: String,
-    /// For `webhook`: the number of attempts for a record that the server fails on, before it becomes a dead letter.
+    /// For `webhook`, `lambda` and `sqs`: the number of attempts for a record that the server fails on, before it becomes a dead letter.
     #[schema(required = false, minimum = 1, maximum = 100, default = 10)]
     attempts: u32,
+    /// For `lambda` and `sqs`: the AWS region.
+    #[schema(required = false, example = "eu-central-1")]
+    region: String,
+    /// For `lambda` and `sqs`: the ID of the AWS access key.
+    #[schema(required = false)]
+    access_key_id: String,
+    /// For `lambda` and `sqs`: the secret of the access key. Stored encrypted and shown as `set`.
+    #[schema(required = false, format = Password)]
+    secret_access_key: String,
+    /// For `lambda` and `sqs`: the token of temporary credentials. Stored encrypted and shown as `set`.
+    #[schema(required = false, format = Password)]
+    session_token: String,
+    /// For `lambda`: the name or ARN of the only function. For `sqs`: the URL of the only queue. Default: each rule action names one.
+    #[schema(required = false)]
+    resource: String,
+    /// For `mqtt`: `5` (default) or `3.1.1`.
+    #[schema(required = false)]
+    mqtt_version: String,
     /// For `mqtt`: the prefix of the client IDs.
     #[schema(required = false, max_length = 100)]
     client_id: String,

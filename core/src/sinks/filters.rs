@@ -1,0 +1,110 @@
+//! Compares the topic filters of a bridge.
+
+use super::Mapping;
+use crate::topic::Filter;
+
+/// Returns the subscriptions of each inbound connection. No two filters of a connection overlap.
+///
+/// A broker may send one copy of a message for each subscription, or one for all of them. On one
+/// connection, a second copy therefore looks like a message that was published twice.
+pub fn subscription_groups(mappings: &[Mapping]) -> Vec<Vec<Filter>> {
+    let mut all: Vec<_> = mappings.iter().map(|mapping| &mapping.filter).collect();
+    all.sort_by_key(|&filter| filter.as_str());
+    all.dedup();
+
+    let mut groups: Vec<Vec<Filter>> = Vec::new();
+    for &filter in &all {
+        let text = filter.as_str();
+        if all
+            .iter()
+            .any(|other| other.as_str() != text && covers(other.as_str(), text))
+        {
+            continue;
+        }
+        let disjoint = groups
+            .iter_mut()
+            .find(|group| !group.iter().any(|other| overlap(other.as_str(), text)));
+        match disjoint {
+            Some(group) => group.push(filter.clone()),
+            None => groups.push(vec![filter.clone()]),
+        }
+    }
+    groups
+}
+
+/// Whether `wide` matches every topic that `narrow` matches.
+pub fn covers(wide: &str, narrow: &str) -> bool {
+    // A wildcard matches no leading `$`.
+    if wide.starts_with('$') != narrow.starts_with('$') {
+        return false;
+    }
+    let mut narrow = narrow.split('/');
+    for level in wide.split('/') {
+        match (level, narrow.next()) {
+            ("#", _) => return true,
+            ("+", Some(other)) if other != "#" => {},
+            (_, Some(other)) if level == other => {},
+            _ => return false,
+        }
+    }
+    narrow.next().is_none()
+}
+
+/// Whether a topic can match both filters. In `mapped`, a prefix can precede a wildcard, as in `site-#`.
+pub fn overlap(mapped: &str, filter: &str) -> bool {
+    if mapped.starts_with('$') != filter.starts_with('$') {
+        return false;
+    }
+    let mut others = filter.split('/');
+    for level in mapped.split('/') {
+        let Some(other) = others.next() else {
+            return level == "#";
+        };
+        let prefix = level.strip_suffix(['+', '#']);
+        let is_match = ["+", "#", level].contains(&other)
+            || prefix.is_some_and(|prefix| other.starts_with(prefix));
+        if !is_match || other == "#" || level.ends_with('#') {
+            return is_match;
+        }
+    }
+    others.next().is_none_or(|other| other == "#")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::topic::Limits;
+
+    #[test]
+    fn a_filter_covers_another_if_it_matches_all_of_its_topics() {
+        for (wide, narrow) in [("a/#", "a/+/b"), ("a/#", "a"), ("+/+", "a/+"), ("#", "a/#")] {
+            assert!(
+                covers(wide, narrow) && !covers(narrow, wide),
+                "{wide} {narrow}"
+            );
+            assert!(
+                overlap(wide, narrow) && overlap(narrow, wide),
+                "{wide} {narrow}"
+            );
+        }
+        for (one, other) in [("a/+", "+/b"), ("#", "$SYS/#"), ("a/+", "a/b/c")] {
+            assert!(!covers(one, other) && !covers(other, one), "{one} {other}");
+            assert_eq!(overlap(one, other), other == "+/b");
+        }
+        assert!(overlap("site-#", "site-1/a") && !overlap("site-#", "hub/a"));
+    }
+
+    #[test]
+    fn only_filters_that_overlap_partly_need_another_connection() {
+        let filter = |text: &str| Filter::parse(text, &Limits::default()).unwrap();
+        let mappings = ["a/+", "+/b", "a/x", "c/d", "a/+"].map(|text| Mapping {
+            filter: filter(text),
+            strip: String::new(),
+            prefix: String::new(),
+        });
+        assert_eq!(
+            subscription_groups(&mappings),
+            [vec![filter("+/b"), filter("c/d")], vec![filter("a/+")]]
+        );
+    }
+}
