@@ -240,3 +240,41 @@ fn costly_messages_run_in_the_background_and_keep_their_order() {
             .contains("umbel_rule_costly_messages_total 1\n")
     );
 }
+
+#[test]
+fn a_will_posts_its_connection_and_shadow_as_a_plain_body() {
+    let node = Node::start();
+    let receiver = Receiver::start(|_, _| Some((200, "")));
+    put(
+        &node,
+        "sinks/hook",
+        &json!({"type": "webhook", "url": receiver.url("/gone"), "format": "plain"}),
+    );
+    let sql = "SELECT get_thing_shadow(clientid(), 'role').state.reported.room, isUndefined(principal()) AS unknown, sourceip() AS address FROM 'gone'";
+    let rule = json!({"sql": sql, "actions": [{"type": "sink", "sink": "hook"}]});
+    put(&node, "rules/gone", &rule);
+
+    let mut lamp = Session::new("lamp").with_will("gone", "{}");
+    assert_eq!(lamp.try_open(node.at.mqtt), Some(0));
+    lamp.publish(
+        "$aws/things/lamp/shadow/update",
+        r#"{"state":{"reported":{"room":7}}}"#,
+    );
+    let _takeover = client(&node, "lamp", "none");
+
+    let posts = receiver.wait_for("/gone", 1);
+    assert_eq!(posts[0].headers["content-type"], "application/json");
+    assert_eq!(
+        posts[0].json(),
+        json!({"room": 7, "unknown": false, "address": "127.0.0.1"})
+    );
+
+    let test = json!({"spec": rule, "topic": "gone", "client_id": "lamp"}).to_string();
+    let response = node.http(
+        "POST",
+        "/api/v1/rule-tests",
+        &[("Content-Type", "application/json")],
+        test.as_bytes(),
+    );
+    assert_eq!(response.json()["result"], r#"{"room":7,"unknown":true}"#);
+}

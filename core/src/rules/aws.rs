@@ -2,30 +2,100 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Rule, SQL_VERSION};
+use super::{
+    Rule, SQL_BYTES_MAX, SQL_VERSION, parser,
+    syntax::{Expression, Projection},
+    wanted::WantedFields,
+};
 use crate::json::members;
 
-/// Builds a spec. An action of AWS selects one of `sinks`, which are names and specs, so a rule cannot choose an address.
-pub fn to_spec(payload: &Value, sinks: &[(String, Value)]) -> Result<Value, String> {
+/// The name and the spec of a sink.
+pub type NamedSink = (String, Value);
+
+/// Builds a spec. An action of AWS selects one of `sinks`, so a rule cannot choose an address.
+/// `mapping` can name the sink for any action.
+pub fn to_spec<'m>(
+    payload: &Value,
+    sinks: &[NamedSink],
+    mapping: impl Fn(&Value) -> Option<&'m str>,
+) -> Result<Value, String> {
     let actions = payload["actions"]
         .as_array()
         .into_iter()
         .flatten()
-        .map(|action| to_action(action, sinks));
+        .map(|action| to_action(action, sinks, mapping(action)));
     let error_action = payload.get("errorAction").filter(|action| is_set(action));
     Ok(object([
         ("sql", payload["sql"].clone()),
+        ("merge_objects", has_unnamed_object(payload).into()),
         ("description", payload["description"].clone()),
         ("disabled", payload["ruleDisabled"].clone()),
         ("actions", actions.collect::<Result<_, _>>()?),
         (
             "error_action",
             error_action
-                .map(|action| to_action(action, sinks))
+                .map(|action| to_action(action, sinks, mapping(action)))
                 .transpose()?
                 .into(),
         ),
     ]))
+}
+
+/// Builds the spec that replaces `current`. Keeps the settings that the tools of AWS cannot send.
+pub fn replace_spec(
+    current: &Value,
+    payload: &Value,
+    sinks: &[NamedSink],
+) -> Result<Value, String> {
+    let mut next = to_spec(payload, sinks, |action| {
+        let original = without_headers(action);
+        let same = actions(current).find(|stored| stored.get("aws") == Some(&original))?;
+        same.get("sink")?.as_str()
+    })?;
+    if let Some(fields) = next.as_object_mut() {
+        if let Some(setting) = current.get("any_device") {
+            fields.insert("any_device".to_owned(), setting.clone());
+        }
+        if current["merge_objects"] != true && has_unnamed_object(current) {
+            fields.remove("merge_objects");
+        }
+    }
+    Ok(next)
+}
+
+/// The actions of a spec, including its error action.
+pub fn actions(spec: &Value) -> impl Iterator<Item = &Value> {
+    let listed = spec["actions"].as_array().into_iter().flatten();
+    listed.chain(spec.get("error_action"))
+}
+
+/// Splits an action of AWS into its type and its fields.
+pub fn split_action(action: &Value) -> Option<(&str, &Value)> {
+    let (kind, fields) = action
+        .as_object()
+        .filter(|all| all.len() == 1)?
+        .iter()
+        .next()?;
+    Some((kind.as_str(), fields))
+}
+
+fn has_unnamed_object(rule: &Value) -> bool {
+    let sql = rule["sql"]
+        .as_str()
+        .filter(|sql| sql.len() <= SQL_BYTES_MAX);
+    sql.and_then(|sql| parser::statement(sql).ok())
+        .is_some_and(|(mut select, _)| select.merge_objects())
+}
+
+/// Whether a rule selects parts of the payload. The SQL versions of AWS differ for nested objects and arrays.
+pub fn depends_on_sql_version(rule: &Rule) -> bool {
+    let selects_part = |item: &Expression| {
+        !matches!(item, Expression::Row) && WantedFields::of_all([item]) != WantedFields::NONE
+    };
+    match &rule.select.projection {
+        Projection::Value(item) => selects_part(item),
+        Projection::Items(items) => items.iter().any(|(_, item)| selects_part(item)),
+    }
 }
 
 /// Whether a spec may need `any_device` to work as on AWS, where only the rule's role counts.
@@ -34,50 +104,123 @@ pub fn may_need_any_device(spec: &Value) -> bool {
     Rule::from_spec(&spec).is_ok_and(|rule| rule.takes_device_from_payload())
 }
 
-fn to_action(action: &Value, sinks: &[(String, Value)]) -> Result<Value, String> {
-    let (kind, fields) = action
-        .as_object()
-        .filter(|all| all.len() == 1)
-        .and_then(|all| all.iter().next())
-        .ok_or("each action must have exactly one type")?;
-    check_supported(kind, fields)?;
+fn to_action(action: &Value, sinks: &[NamedSink], mapped: Option<&str>) -> Result<Value, String> {
+    let (kind, fields) = split_action(action).ok_or("each action must have exactly one type")?;
     // Tools such as Terraform expect to read back what they wrote.
-    let original = ("aws", action.clone());
-    let by_field = |sink_type: &str, field: &str| {
-        let found = sinks
-            .iter()
-            .find(|(_, spec)| spec["type"] == sink_type && spec[field] == fields[field]);
-        found.ok_or_else(|| format!("the action `{kind}` needs a {sink_type} sink whose `{field}` is {}: create it first", fields[field]))
-    };
-    let (sink, _) = match kind.as_str() {
-        "republish" => {
+    let original = ("aws", without_headers(action));
+    let (name, sink) = if let Some(name) = mapped {
+        named(sinks, name).ok_or_else(|| {
+            format!("the sink `{name}` for the action `{kind}` does not exist: create it first")
+        })?
+    } else {
+        check_supported(kind, fields)?;
+        if kind == "republish" {
             return Ok(object([
                 ("type", "republish".into()),
                 ("topic", fields["topic"].clone()),
                 ("qos", fields["qos"].clone()),
                 original,
             ]));
-        },
-        "http" => by_field("webhook", "url")?,
-        "kafka" => by_field("kafka", "topic")?,
-        _ => {
-            let function = fields["functionArn"]
-                .as_str()
-                .and_then(|arn| arn.split(':').nth(6))
-                .ok_or("`functionArn` must be the ARN of a function")?;
-            sinks
-                .iter()
-                .find(|(name, _)| name == function)
-                .ok_or_else(|| {
-                    format!("the action `lambda` needs a sink named `{function}`: create it first")
-                })?
-        },
+        }
+        find_sink(kind, fields, sinks)?
     };
+
+    let needs_resource =
+        matches!(sink["type"].as_str(), Some("lambda" | "sqs")) && sink["resource"].is_null();
+    if needs_resource && sink["type"] != kind {
+        return Err(format!(
+            "the sink `{name}` needs a `resource` to receive the action `{kind}`"
+        ));
+    }
     Ok(object([
         ("type", "sink".into()),
-        ("sink", sink.as_str().into()),
+        ("sink", name.as_str().into()),
+        ("resource", needs_resource.then(|| resource(fields)).into()),
+        ("base64", fields["useBase64"].clone()),
         original,
     ]))
+}
+
+/// HTTP headers often hold API keys, and a rule has no secret fields.
+fn without_headers(action: &Value) -> Value {
+    let mut action = action.clone();
+    if let Some(Value::Object(fields)) = action.get_mut("http") {
+        fields.retain(|name, value| name != "headers" || !is_set(value));
+    }
+    action
+}
+
+fn named<'s>(sinks: &'s [NamedSink], wanted: &str) -> Option<&'s NamedSink> {
+    sinks.iter().find(|(name, _)| name == wanted)
+}
+
+fn resource(fields: &Value) -> &str {
+    let resource = fields.get("functionArn").or_else(|| fields.get("queueUrl"));
+    resource.and_then(Value::as_str).unwrap_or_default()
+}
+
+fn find_sink<'s>(
+    kind: &str,
+    fields: &Value,
+    sinks: &'s [NamedSink],
+) -> Result<&'s NamedSink, String> {
+    let by_field = |sink_type: &str, field: &str| {
+        let matching = sinks
+            .iter()
+            .filter(|(_, spec)| spec["type"] == sink_type && spec[field] == fields[field]);
+        let found = matching.min_by_key(|(_, spec)| spec["format"] != "plain");
+        found.ok_or_else(|| format!("the action `{kind}` needs a {sink_type} sink whose `{field}` is {}: create it first, with `format: plain`", fields[field]))
+    };
+    let resource = resource(fields);
+    match kind {
+        "http" => by_field("webhook", "url"),
+        "kafka" => by_field("kafka", "topic"),
+        "lambda" => {
+            let parts: Vec<_> = resource.split(':').collect();
+            let [_, _, _, region, _, _, function, ..] = *parts.as_slice() else {
+                return Err("`functionArn` must be the ARN of a function".to_owned());
+            };
+            named(sinks, function).map_or_else(|| aws_sink(kind, resource, Some(region), sinks), Ok)
+        },
+        _ if !resource.contains("://") => Err(format!(
+            "`queueUrl` of the action `{kind}` must be the URL of a queue"
+        )),
+        _ => aws_sink(kind, resource, queue_region(resource), sinks),
+    }
+}
+
+/// Prefers the sink for this function or queue to the sink for all of the region.
+fn aws_sink<'s>(
+    kind: &str,
+    resource: &str,
+    region: Option<&str>,
+    sinks: &'s [NamedSink],
+) -> Result<&'s NamedSink, String> {
+    let short_name = resource
+        .split_once(":function:")
+        .map_or(resource, |(_, name)| name);
+    let matching = sinks.iter().filter(|(_, spec)| {
+        spec["type"] == kind
+            && region.is_none_or(|region| spec["region"] == region)
+            && spec["resource"]
+                .as_str()
+                .is_none_or(|only| only == resource || only == short_name)
+    });
+    matching.min_by_key(|(_, spec)| spec["resource"].is_null()).ok_or_else(|| {
+        let region = region.unwrap_or("of the queue");
+        format!("the action `{kind}` for {resource} needs a sink of the type `{kind}` with the region {region}: create it first")
+    })
+}
+
+/// Returns `None` for a host that is not of AWS.
+fn queue_region(url: &str) -> Option<&str> {
+    let labels: Vec<_> = url.split('/').nth(2)?.split('.').collect();
+    match *labels.as_slice() {
+        ["queue", "amazonaws", ..] => Some("us-east-1"),
+        ["sqs" | "sqs-fips", region, "amazonaws" | "api", ..]
+        | [region, "queue", "amazonaws", ..] => Some(region),
+        _ => None,
+    }
 }
 
 fn check_supported(kind: &str, fields: &Value) -> Result<(), String> {
@@ -86,9 +229,10 @@ fn check_supported(kind: &str, fields: &Value) -> Result<(), String> {
         "http" => &["url", "confirmationUrl"],
         "kafka" => &["topic", "destinationArn", "clientProperties"],
         "lambda" => &["functionArn"],
+        "sqs" => &["queueUrl", "useBase64", "roleArn"],
         _ => {
             return Err(format!(
-                "the action `{kind}` is not supported: use republish, http, kafka or lambda"
+                "the action `{kind}` is not supported: use republish, http, kafka, lambda or sqs"
             ));
         },
     };
@@ -132,4 +276,66 @@ fn object<const N: usize>(fields: [(&str, Value); N]) -> Value {
         .map(|(name, value)| (name.to_owned(), value))
         .collect::<Map<_, _>>()
         .into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rules::{
+        Input,
+        tests::{Fixed, message, rule},
+    };
+
+    #[test]
+    fn an_unnamed_object_is_the_result_only_in_new_rules() {
+        let result = |spec: &Value| {
+            let rule = rule(spec).unwrap();
+            let message = message("{}");
+            rule.evaluate(&Input::new(&message, &Fixed))
+                .unwrap()
+                .unwrap()
+        };
+        let stored = json!({"sql": "SELECT {'a': 1}, {'b': 2} AS c"});
+        let created = to_spec(&stored, &[], |_| None).unwrap();
+        assert_eq!(result(&created), r#"{"a":1,"c":{"b":2}}"#);
+        assert_eq!(result(&stored), r#"{"{'a': 1}":{"a":1},"c":{"b":2}}"#);
+        for current in [&stored, &created] {
+            assert_eq!(&replace_spec(current, &stored, &[]).unwrap(), current);
+        }
+    }
+
+    #[test]
+    fn a_function_selects_a_sink_by_name_then_by_resource_then_by_region() {
+        let sinks = [
+            ("all", json!({"type": "lambda", "region": "eu-west-1"})),
+            (
+                "one",
+                json!({"type": "lambda", "region": "eu-west-1", "resource": "b"}),
+            ),
+            ("c", json!({"type": "webhook"})),
+        ]
+        .map(|(name, spec)| (name.to_owned(), spec));
+        for (region, function, sink) in [
+            ("eu-west-1", "b:live", Some("all")),
+            ("eu-west-1", "b", Some("one")),
+            ("eu-west-1", "c", Some("c")),
+            ("us-east-1", "b", None),
+        ] {
+            let arn = format!("arn:aws:lambda:{region}:1:function:{function}");
+            let action = to_action(&json!({"lambda": {"functionArn": arn}}), &sinks, None)
+                .unwrap_or_default();
+            assert_eq!(action["sink"].as_str(), sink);
+            assert_eq!(action["resource"] == arn, sink == Some("all"));
+        }
+    }
+
+    #[test]
+    fn a_mapped_action_survives_a_replacement_and_stores_no_headers() {
+        let sinks = [("lake".to_owned(), json!({"type": "kafka"}))];
+        let payload =
+            json!({"sql": "SELECT *", "actions": [{"s3": {}}, {"http": {"headers": ["hush"]}}]});
+        let spec = to_spec(&payload, &sinks, |_| Some("lake")).unwrap();
+        assert!(!spec.to_string().contains("hush"));
+        assert_eq!(replace_spec(&spec, &payload, &sinks).unwrap(), spec);
+    }
 }

@@ -5,7 +5,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use super::Environment;
+use super::{Environment, shadows::SHADOWS_MAX};
 
 /// In work units. A unit is the cost of copying one byte.
 pub(super) const WORK_MAX: usize = 512 << 20;
@@ -27,6 +27,8 @@ pub(super) enum Exceeded {
     Memory,
     #[error("the rule builds a value that is nested more than {VALUE_DEPTH_MAX} levels deep")]
     Depth,
+    #[error("the rules of one message can read at most {SHADOWS_MAX} shadows")]
+    Shadows,
     #[error("the evaluation was interrupted")]
     Allowance,
 }
@@ -142,7 +144,7 @@ impl<'a> Budget<'a> {
             .set(limit.min(self.work.get() + CLOCK_INTERVAL));
     }
 
-    fn fail(&self, limit: Exceeded) -> Option<()> {
+    pub(super) fn fail<T>(&self, limit: Exceeded) -> Option<T> {
         self.exceeded.update(|first| first.or(Some(limit)));
         self.next_check.set(0);
         None

@@ -8,6 +8,7 @@ use super::{
     budget::{Budget, Exceeded, STEP_COST},
     functions::Call,
     number::{Arithmetic, Number},
+    shadows::ShadowReads,
     syntax::{Expression, Operator, Projection, Select, Template},
     taint::{Source, Taint},
     value::{CONTAINER_BYTES, Field, Value, copy_bytes, lookup_cost, scan_cost},
@@ -45,6 +46,7 @@ pub struct Input<'a> {
     payload: OnceCell<Value<'a>>,
     pub(super) budget: Budget<'a>,
     pub(super) taint: Taint,
+    pub(super) shadows: ShadowReads<'a>,
 }
 
 /// The current item of a nested query, or `None` for the payload.
@@ -60,6 +62,7 @@ impl<'a> Input<'a> {
             payload: OnceCell::new(),
             budget: Budget::new(environment, usize::MAX),
             taint: Taint::default(),
+            shadows: ShadowReads::default(),
         }
     }
 
@@ -84,7 +87,7 @@ impl<'a> Input<'a> {
         self.budget.work.get()
     }
 
-    /// Whether the last rule ran out of allowance. It must then run again, with a larger one.
+    /// Whether the last rule ran out of allowance or lacks a shadow. It must then run again.
     pub fn is_interrupted(&self) -> bool {
         self.budget.exceeded.get() == Some(Exceeded::Allowance)
     }
@@ -287,12 +290,19 @@ impl<'a> Input<'a> {
                 })?
             },
             Expression::LookupKey(key) => self.taint.isolate(|| self.evaluate(key, row)).0?,
+            Expression::Shadow(names) => self.read_shadow(names, row)?,
             Expression::Query(select, source) => {
                 self.query(select, &self.evaluate(source, row)?)?
             },
         };
         self.budget.allocate(value.unshared_bytes())?;
         Some(value)
+    }
+
+    fn read_shadow(&self, names: &'a [Expression], row: Row<'_, 'a>) -> Option<Value<'a>> {
+        let values = names.iter().map(|name| self.evaluate(name, row));
+        let (values, source) = self.taint.isolate(|| values.collect::<Option<Vec<_>>>());
+        self.shadow(&values?, source)
     }
 
     fn chain(

@@ -38,12 +38,11 @@ pub(super) const LIST: Function = |c| {
     })
 };
 
-const UNSUPPORTED: [&str; 6] = [
+const UNSUPPORTED: [&str; 5] = [
     "aws_lambda",
     "get_dynamodb",
     "get_registry_data",
     "get_secret",
-    "get_thing_shadow",
     "machinelearning_predict",
 ];
 const BLANKS: [char; 2] = [' ', '\t'];
@@ -149,7 +148,7 @@ pub(super) fn find(name: &str, arguments: usize) -> Result<Function, String> {
             "{name}() takes {min} to {max} arguments, not {arguments}"
         )),
         None if UNSUPPORTED.contains(&name) => Err(format!(
-            "{name}() is not supported, because a rule reads only its message"
+            "{name}() is not supported, because a rule reads only its message and shadows"
         )),
         None => {
             let hint = nearest(name, FUNCTIONS.iter().map(|(known, ..)| *known))

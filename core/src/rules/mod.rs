@@ -11,6 +11,7 @@ mod payload;
 #[cfg(test)]
 mod properties;
 mod regex;
+mod shadows;
 mod syntax;
 mod taint;
 #[cfg(test)]
@@ -22,8 +23,11 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde_json::json;
 
-pub use self::evaluate::{Environment, Input};
 pub(crate) use self::regex::Regex;
+pub use self::{
+    evaluate::{Environment, Input},
+    shadows::{ShadowKey, Shadows},
+};
 use self::{
     syntax::{Expression, Select, Template},
     wanted::WantedFields,
@@ -31,7 +35,7 @@ use self::{
 use crate::{
     controllers::SensorTopic,
     ids::Name,
-    json::{JsonObject, members},
+    json::JsonObject,
     message::{Message, Qos},
     policy::{DEVICE_ROOTS, client_may_publish},
     profiles::DownlinkTopics,
@@ -108,6 +112,9 @@ impl Target {
 pub struct Action {
     /// `None` republishes the result.
     pub sink: Option<Name>,
+    /// The function or queue, for a sink that calls AWS.
+    pub resource: Option<String>,
+    is_base64: bool,
     /// `None` keeps the topic of the message.
     topic: Option<Template>,
     /// The topic was written with a leading `$`. A placeholder alone cannot reach a reserved topic.
@@ -125,10 +132,15 @@ impl Rule {
             "error_action",
             "disabled",
             "any_device",
+            "merge_objects",
         ])?;
         spec.text("description")?;
         let sql = spec.required("sql", |spec, field| spec.text_up_to(field, SQL_BYTES_MAX))?;
-        let (select, filter) = parser::statement(sql).map_err(|error| spec.error("sql", error))?;
+        let (mut select, filter) =
+            parser::statement(sql).map_err(|error| spec.error("sql", error))?;
+        if spec.flag("merge_objects")? {
+            select.merge_objects();
+        }
         let actions: Vec<_> = spec
             .objects("actions", ACTIONS_MAX)?
             .iter()
@@ -169,7 +181,7 @@ impl Rule {
         Ok(Target { topic, provenance })
     }
 
-    /// Whether a topic evidently takes its device from the payload of a client.
+    /// Whether a topic or a shadow evidently takes its device from the payload of a client.
     fn takes_device_from_payload(&self) -> bool {
         let reads_events = self
             .filter
@@ -180,13 +192,14 @@ impl Rule {
             .iter()
             .filter_map(|action| action.topic.as_ref());
         !reads_events
-            && topics.any(|topic| match topic.0.as_slice() {
-                [Expression::Text(root), device, ..] => {
-                    DEVICE_ROOTS.contains(&root.as_str())
-                        && WantedFields::of_all([device]) != WantedFields::NONE
-                },
-                _ => false,
-            })
+            && (self.select.reads_shadow_from_payload
+                || topics.any(|topic| match topic.0.as_slice() {
+                    [Expression::Text(root), device, ..] => {
+                        DEVICE_ROOTS.contains(&root.as_str())
+                            && WantedFields::of_all([device]) != WantedFields::NONE
+                    },
+                    _ => false,
+                }))
     }
 
     /// Whether an action can publish to the topics of shadows and jobs.
@@ -209,23 +222,11 @@ impl Input<'_> {
 
 impl Action {
     fn read(spec: &Spec<'_>) -> Result<Self, InvalidField> {
-        spec.deny_unknown_fields(&["type", "topic", "qos", "sink", "aws"])?;
+        spec.deny_unknown_fields(&["type", "topic", "qos", "sink", "resource", "base64", "aws"])?;
         spec.object("aws")?;
-        let (sink, topic) = (spec.name("sink")?, spec.text("topic")?);
-        match spec.required("type", Spec::text)? {
-            "republish" if topic.is_none() => return Err(spec.error("topic", "is required")),
-            "republish" if sink.is_some() => {
-                return Err(spec.error("sink", "needs the type `sink`"));
-            },
-            "sink" if sink.is_none() => return Err(spec.error("sink", "is required")),
-            "republish" | "sink" => {},
-            other => {
-                return Err(spec.error(
-                    "type",
-                    format!("the action `{other}` is not supported: use republish or sink"),
-                ));
-            },
-        }
+        let topic = spec.text("topic")?;
+        let sink = Self::read_sink(spec)?;
+
         // AWS writes a reserved topic as `$$aws/…`.
         let topic = topic.map(|text| {
             text.strip_prefix('$')
@@ -234,6 +235,8 @@ impl Action {
         });
         let action = Self {
             sink,
+            resource: spec.text("resource")?.map(|text| text.trim().to_owned()),
+            is_base64: spec.flag("base64")?,
             topic: topic
                 .map(parser::template)
                 .transpose()
@@ -251,6 +254,37 @@ impl Action {
                 .map_err(|error| spec.error("topic", error))?;
         }
         Ok(action)
+    }
+
+    fn read_sink(spec: &Spec<'_>) -> Result<Option<Name>, InvalidField> {
+        let sink = spec.name("sink")?;
+        let resource = spec.text("resource")?;
+        match spec.required("type", Spec::text)? {
+            "republish" if spec.text("topic")?.is_none() => Err(spec.error("topic", "is required")),
+            "republish" if sink.is_some() => Err(spec.error("sink", "needs the type `sink`")),
+            "republish" if resource.is_some() => {
+                Err(spec.error("resource", "needs the type `sink`"))
+            },
+            "sink" if sink.is_none() => Err(spec.error("sink", "is required")),
+            "sink" if resource.is_some_and(|text| text.contains("${")) => Err(spec.error(
+                "resource",
+                "cannot have placeholders: use one rule for each function or queue",
+            )),
+            "republish" | "sink" => Ok(sink),
+            other => Err(spec.error(
+                "type",
+                format!("the action `{other}` is not supported: use republish or sink"),
+            )),
+        }
+    }
+
+    /// Returns the payload that the action sends for a result.
+    pub fn encode(&self, result: &Bytes) -> Bytes {
+        if self.is_base64 {
+            STANDARD.encode(result).into()
+        } else {
+            result.clone()
+        }
     }
 
     /// Returns the topic of the result. Its placeholders read the original message.
@@ -289,15 +323,24 @@ impl Action {
 
 /// Names the part of a spec or merge patch that release 0.3 cannot read.
 pub(crate) fn needs_0_4(spec: &str) -> Option<&'static str> {
-    let spec = members(spec).ok()?;
-    if spec.get("any_device").is_some() {
-        return Some("`any_device`");
+    let spec: serde_json::Value = serde_json::from_str(spec).ok()?;
+    let parts = || aws::actions(&spec).chain([&spec]);
+    for field in ["`any_device`", "`merge_objects`", "`resource`", "`base64`"] {
+        if parts().any(|part| part.get(field.trim_matches('`')).is_some()) {
+            return Some(field);
+        }
     }
+    let mut topics = parts().filter_map(|part| part.get("topic")?.as_str());
+    if topics.any(|topic| topic.contains("${") && topic.to_lowercase().contains("get_thing_shadow"))
+    {
+        return Some("get_thing_shadow()");
+    }
+
     let sql = spec
         .get("sql")?
         .as_str()
         .filter(|sql| sql.len() <= SQL_BYTES_MAX)?;
-    parser::needs_0_4(sql).then_some("a SQL comment or `IN (…)` list")
+    parser::needs_0_4(sql).then_some("get_thing_shadow(), a SQL comment or `IN (…)` list")
 }
 
 pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {

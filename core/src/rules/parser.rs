@@ -9,6 +9,7 @@ use super::{
     number::{Arithmetic, Number},
     regex::Regex,
     syntax::{Expression, Operator, Projection, Select, Template},
+    wanted::WantedFields,
 };
 use crate::topic::{Filter, Limits};
 
@@ -53,6 +54,7 @@ struct Parser<'a> {
     last_comment_end: usize,
     regex_size: usize,
     needs_0_4: bool,
+    reads_shadow_from_payload: bool,
     /// Reads an ambiguous `--` as two minus signs, as release 0.3 does.
     prefers_minus: bool,
 }
@@ -62,7 +64,7 @@ pub(super) fn statement(text: &str) -> Parsed<(Select, Option<Filter>)> {
     Parser::new(text.trim_start_matches('\u{feff}')).statement_with_fallback()
 }
 
-/// Whether a statement has a comment or a list in parentheses, which release 0.3 misreads.
+/// Whether a statement has a comment, a list in parentheses or a shadow, which release 0.3 misreads.
 pub(super) fn needs_0_4(text: &str) -> bool {
     let mut parser = Parser::new(text.trim_start_matches('\u{feff}'));
     parser.statement_with_fallback().is_ok() && parser.needs_0_4
@@ -94,6 +96,7 @@ impl<'a> Parser<'a> {
             last_comment_end: text.rfind("*/").unwrap_or(0),
             regex_size: 0,
             needs_0_4: false,
+            reads_shadow_from_payload: false,
             prefers_minus: true,
         }
     }
@@ -140,6 +143,7 @@ impl<'a> Parser<'a> {
         Ok(Select {
             projection,
             condition: self.eat("where").then(|| self.expression(0)).transpose()?,
+            reads_shadow_from_payload: self.reads_shadow_from_payload,
         })
     }
 
@@ -373,6 +377,37 @@ impl<'a> Parser<'a> {
             .map(|()| Expression::Case(subject.into(), branches, otherwise.into()))
     }
 
+    fn cast(&mut self) -> Parsed<Expression> {
+        let value = self.expression(0)?;
+        self.expect("AS")?;
+        let at = self.peek();
+        let cast = functions::cast(&self.name()?.to_lowercase()).ok_or_else(|| {
+            self.error(
+                at,
+                "the type must be String, Int, Decimal, Double or Boolean",
+            )
+        })?;
+        self.expect(")")
+            .map(|()| Expression::Call(cast, vec![value], None))
+    }
+
+    fn shadow(&mut self, at: &str, mut arguments: Vec<Expression>) -> Parsed<Expression> {
+        if !(1..=3).contains(&arguments.len()) {
+            return Err(self.error(
+                at,
+                "get_thing_shadow() takes (thing), (thing, role) or (thing, shadow, role)",
+            ));
+        }
+        // The last argument is an IAM role, which has no meaning here.
+        if arguments.len() > 1 {
+            arguments.pop();
+        }
+        self.needs_0_4 = true;
+        self.reads_shadow_from_payload |=
+            WantedFields::of_all(arguments.first()) != WantedFields::NONE;
+        Ok(Expression::Shadow(arguments))
+    }
+
     fn field_or_call(&mut self) -> Parsed<Expression> {
         let (at, word) = (self.peek(), self.take_while(is_word));
         let name = word.to_lowercase();
@@ -384,20 +419,12 @@ impl<'a> Parser<'a> {
             return Ok(Expression::Field(Expression::Row.into(), word.to_owned()));
         }
         if name == "cast" {
-            let value = self.expression(0)?;
-            self.expect("AS")?;
-            let at = self.peek();
-            let cast = functions::cast(&self.name()?.to_lowercase()).ok_or_else(|| {
-                self.error(
-                    at,
-                    "the type must be String, Int, Decimal, Double or Boolean",
-                )
-            })?;
-            return self
-                .expect(")")
-                .map(|()| Expression::Call(cast, vec![value], None));
+            return self.cast();
         }
         let mut arguments = self.list(")", |parser| parser.expression(0))?;
+        if name == "get_thing_shadow" {
+            return self.shadow(at, arguments);
+        }
         let function =
             functions::find(&name, arguments.len()).map_err(|why| self.error(at, &why))?;
         let regex = match (name.as_str(), arguments.as_mut_slice()) {

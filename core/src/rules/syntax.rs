@@ -29,6 +29,8 @@ pub(super) enum Expression {
     Call(Function, Vec<Self>, Option<Box<Regex>>),
     /// The key of a lookup in a literal. The author fixed the values, so it does not taint the result.
     LookupKey(Box<Self>),
+    /// `get_thing_shadow()` with the device, and optionally the name of the shadow.
+    Shadow(Vec<Self>),
     /// A nested query over an array or an object.
     Query(Box<Select>, Box<Self>),
 }
@@ -47,6 +49,27 @@ pub(super) enum Operator {
 pub(super) struct Select {
     pub(super) projection: Projection,
     pub(super) condition: Option<Expression>,
+    /// An argument of `get_thing_shadow()` is a field of the payload.
+    pub(super) reads_shadow_from_payload: bool,
+}
+
+impl Select {
+    /// Puts the fields of object literals without an alias at the top level. Returns whether there are any.
+    pub(super) fn merge_objects(&mut self) -> bool {
+        let Projection::Items(items) = &mut self.projection else {
+            return false;
+        };
+        let mut has_merged = false;
+        for (path, expression) in items {
+            // Without an alias, the name is the text of the expression.
+            let is_unnamed = matches!(path.as_slice(), [name] if name.starts_with(['{', '(']));
+            if is_unnamed && matches!(expression, Expression::Object(_)) {
+                path.clear();
+                has_merged = true;
+            }
+        }
+        has_merged
+    }
 }
 
 #[derive(Debug)]

@@ -52,7 +52,9 @@ impl WantedFields {
             // A nested query reads the items of its source, not the payload.
             Expression::Field(source, _) | Expression::Query(_, source) => Self::of(source),
             Expression::LookupKey(key) => Self::of_all([&**key]),
-            Expression::Array(items) | Expression::Call(_, items, _) => Self::of_all(items),
+            Expression::Array(items)
+            | Expression::Shadow(items)
+            | Expression::Call(_, items, _) => Self::of_all(items),
             Expression::Object(fields) => Self::of_all(fields.iter().map(|(_, value)| value)),
             Expression::Chain(first, rest) => {
                 Self::of(first) | Self::of_all(rest.iter().map(|(_, operand)| operand))

@@ -136,7 +136,7 @@ impl Services {
         let issuer = CertificateIssuer::new(settings.issuer, &signers, &fleet, &identity);
         let clients = ClientService::new(fleet.clone(), cluster.clone());
         let sinks = SinkService::new(cluster.clone());
-        Arc::new(Self {
+        let services = Arc::new(Self {
             alerts: AlertService::new(&catalog, &fleet, &sinks),
             devices: DeviceService::new(&fleet, &catalog, &clients),
             feed: FeedService::new(fleet.clone(), cluster.clone()),
@@ -158,6 +158,8 @@ impl Services {
             sinks,
             fleet,
             clock,
-        })
+        });
+        services.cluster.0.rules.attach(&services);
+        services
     }
 }

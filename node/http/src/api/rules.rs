@@ -1,18 +1,23 @@
 //! Counters and tests of rules. Their definitions are managed as catalog resources.
 
-use std::sync::Arc;
+use std::{ops::ControlFlow, sync::Arc};
 
 use axum::{Extension, Json, extract::State};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
+    access::{AccessScope, Area, Verb},
     ids::ClientId,
     json::members,
     message::{Message, Qos},
-    rules::{Action, Input, Rule, Target},
+    rules::{Action, Input, Rule, ShadowKey, Shadows, Target},
 };
-use umbel_services::{access::Scope, rules, time::Moment};
+use umbel_services::{
+    access::{Principal, Scope},
+    rules,
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use super::{
@@ -21,7 +26,10 @@ use super::{
     openapi::problems::{ChangeErrors, ResourceErrors},
     routes::{Route, routes},
 };
-use crate::{audit::Change, problem::Problem};
+use crate::{
+    audit::Change,
+    problem::{self, Problem},
+};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![statuses, test]
@@ -51,6 +59,9 @@ pub(crate) struct RuleSpec {
     /// Let the payload choose any device, even one that its publisher has no permission for.
     #[schema(required = false)]
     any_device: bool,
+    /// Put the fields of a selected object without an alias at the top level of the result.
+    #[schema(required = false)]
+    merge_objects: bool,
 }
 
 /// A destination for the results of a rule.
@@ -69,6 +80,12 @@ struct RuleAction {
     /// The name of the sink.
     #[schema(required = false)]
     sink: String,
+    /// For a `lambda` sink: the name or ARN of the function. For an `sqs` sink: the URL of the queue.
+    #[schema(required = false)]
+    resource: String,
+    /// Encode the result as Base64.
+    #[schema(required = false)]
+    base64: bool,
     /// The action as the AWS API received it. It has no effect.
     #[schema(required = false, value_type = Object)]
     aws: Value,
@@ -133,7 +150,7 @@ async fn statuses(
 }
 
 /// A rule and a sample message.
-#[derive(Deserialize, ToSchema)]
+#[derive(Clone, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct RuleTest {
     /// The rule. It need not be stored.
@@ -172,7 +189,7 @@ fn json_warning(payload: &[u8]) -> Option<String> {
 
 /// Evaluate a rule on a sample message.
 ///
-/// No action runs.
+/// No action runs. `get_thing_shadow()` needs permission to read all shadows.
 #[umbel_macros::route(
     post,
     path = "/api/v1/rule-tests",
@@ -185,11 +202,33 @@ fn json_warning(payload: &[u8]) -> Option<String> {
 )]
 async fn test(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     JsonBody(test): JsonBody<RuleTest>,
 ) -> Result<(Extension<Change>, Json<RuleTestResult>), Problem> {
     let engine = Arc::clone(&context.services.cluster.0.rules);
-    let result = engine.run_test(move || evaluate(&context, test)).await??;
-    Ok((Extension(Change::Nothing), Json(result)))
+    let mut shadows = Shadows::new();
+    loop {
+        let attempt = {
+            let context = Context::clone(&context);
+            let test = test.clone();
+            let shadows = shadows.clone();
+            move || evaluate(&context, test, &shadows)
+        };
+        let key = match engine.run_test(attempt).await?? {
+            ControlFlow::Break(result) => return Ok((Extension(Change::Nothing), Json(result))),
+            ControlFlow::Continue(key) => key,
+        };
+
+        if principal.rights.scope(Area::Shadows, Verb::Read) != AccessScope::Everything {
+            let detail = "a test of get_thing_shadow() needs permission to read all shadows";
+            return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
+        }
+        let document = engine
+            .read_shadow(&key)
+            .await
+            .map_err(|why| Problem::new(problem::Kind::NoQuorum).with_detail(why))?;
+        shadows.insert(key, document);
+    }
 }
 
 fn describe_action(context: &Context, action: &Action, target: &Target) -> String {
@@ -207,7 +246,12 @@ fn describe_action(context: &Context, action: &Action, target: &Target) -> Strin
     }
 }
 
-fn evaluate(context: &Context, test: RuleTest) -> Result<RuleTestResult, Problem> {
+/// Continues with a shadow that the rule needs and `shadows` lacks.
+fn evaluate(
+    context: &Context,
+    test: RuleTest,
+    shadows: &Shadows,
+) -> Result<ControlFlow<RuleTestResult, ShadowKey>, Problem> {
     let invalid = |pointer: &str, why: &dyn ToString| {
         Problem::invalid(format!("#{pointer}"), "invalid", why.to_string())
     };
@@ -233,7 +277,8 @@ fn evaluate(context: &Context, test: RuleTest) -> Result<RuleTestResult, Problem
             context.services.clock.shared(),
         )
     };
-    let input = Input::new(&message, context.services.cluster.0.rules.as_ref());
+    let input =
+        Input::new(&message, context.services.cluster.0.rules.as_ref()).with_shadows(shadows);
     let result = match &rule.filter {
         Some(filter) if !filter.matches(input.topic()) => {
             Err(format!("the topic does not match `{}`", filter.as_str()))
@@ -256,14 +301,17 @@ fn evaluate(context: &Context, test: RuleTest) -> Result<RuleTestResult, Problem
         ),
         Err(why) => (None, vec![why]),
     };
+    if let Some(key) = input.take_missing_shadow() {
+        return Ok(ControlFlow::Continue(key));
+    }
     details.extend(json_warning(&message.payload));
     let filter = rule
         .filter
         .as_ref()
         .map(|filter| filter.as_str().to_owned());
-    Ok(RuleTestResult {
+    Ok(ControlFlow::Break(RuleTestResult {
         filter,
         result,
         details,
-    })
+    }))
 }

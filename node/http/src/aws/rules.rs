@@ -32,7 +32,8 @@ pub(super) fn routes() -> Vec<Route> {
     }
 }
 
-fn read_payload(call: &Call, body: &Bytes) -> Result<Value, AwsError> {
+/// `current` is `null` for a new rule.
+fn read_payload(call: &Call, body: &Bytes, current: &Value) -> Result<Value, AwsError> {
     let payload: Value = parse_body(body)?;
     one_of(
         "awsIotSqlVersion",
@@ -45,7 +46,7 @@ fn read_payload(call: &Call, body: &Bytes) -> Result<Value, AwsError> {
             .map(|(name, sink)| (name.to_string(), value(sink)))
             .collect()
     });
-    aws::to_spec(&payload, &sinks).map_err(AwsError::invalid)
+    aws::replace_spec(current, &payload, &sinks).map_err(AwsError::invalid)
 }
 
 /// `CreateTopicRule`.
@@ -66,7 +67,7 @@ async fn create(
     )?;
     let name = parse_name(&name)?;
     RULES
-        .create(&call, &name, &read_payload(&call, &body)?)
+        .create(&call, &name, &read_payload(&call, &body, &Value::Null)?)
         .await?;
     tags::store::set(&call, RULES, &name, tags).await?;
     Ok(json_response(json!({})))
@@ -80,14 +81,8 @@ async fn change(call: &Call, name: &str, verb: Verb) -> Result<Response, AwsErro
 
 /// `ReplaceTopicRule`.
 async fn replace(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
-    let mut next = read_payload(&call, &body)?;
-    // AWS has no such field, so its tools cannot send it again.
     let (_, current) = RULES.require(&call, &name)?;
-    if let Some(setting) = value(&current).get("any_device")
-        && let Some(fields) = next.as_object_mut()
-    {
-        fields.insert("any_device".to_owned(), setting.clone());
-    }
+    let next = read_payload(&call, &body, &value(&current))?;
     change(&call, &name, Verb::Replace(spec(&next))).await
 }
 

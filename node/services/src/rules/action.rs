@@ -28,11 +28,12 @@ impl RuleEngine {
         &self,
         sink: &Name,
         rule: &Name,
+        resource: Option<&str>,
         message: &Message,
         id: Option<RecordId>,
     ) -> Result<Started, String> {
         let sinks = self.sinks.upgrade().ok_or(STOPPING)?;
-        let stored = sinks.push_result(sink, rule, message, id)?;
+        let stored = sinks.push_result(sink, rule, resource, message, id)?;
         let sink = sink.clone();
         Ok(Box::pin(async move {
             stored.await.map_err(|retry| {

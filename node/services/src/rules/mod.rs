@@ -5,6 +5,7 @@ mod backlog;
 mod fan_out;
 mod logged;
 mod run;
+mod shadow_reads;
 mod shadow_writes;
 mod status;
 
@@ -13,7 +14,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     net::IpAddr,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering},
     },
     thread::available_parallelism,
@@ -89,6 +90,7 @@ pub struct RuleEngine {
     broker: Weak<Broker>,
     /// Weak, because the broker holds this engine and the sinks hold the broker.
     sinks: Weak<Sinks>,
+    services: OnceLock<Weak<Services>>,
     publisher: ClientId,
     reactions: RateLimiter,
     device_reactions: RateLimiter,
@@ -154,6 +156,7 @@ impl RuleEngine {
             is_upgraded: AtomicBool::new(false),
             broker: Arc::downgrade(broker),
             sinks: Arc::downgrade(sinks),
+            services: OnceLock::new(),
             publisher: ClientId::parse(PUBLISHER).expect("a valid client ID"),
             reactions: RateLimiter::new(REACTIONS_PER_MINUTE),
             device_reactions: RateLimiter::new(DEVICE_REACTIONS_PER_MINUTE),

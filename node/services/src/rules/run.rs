@@ -2,7 +2,7 @@
 //!
 //! A run starts on the publisher's task, with a small allowance of work. If it needs more, it joins the
 //! backlog and continues on a blocking thread. A rule's actions start only after its whole evaluation,
-//! so an interrupted rule can run again.
+//! so an interrupted rule can run again. A run also joins the backlog to read a shadow.
 
 mod firing;
 
@@ -18,7 +18,7 @@ use umbel_core::{
     changes::RecordId,
     ids::Name,
     message::Message,
-    rules::{Environment, Input},
+    rules::{Environment, Failure, Input, ShadowKey, Shadows},
     streams::{Provenance, Publisher},
 };
 use umbel_mqtt::broker::Settled;
@@ -46,6 +46,9 @@ struct Step<'a> {
     error: Option<Bytes>,
     /// Gives the results of a logged change the same IDs in every run.
     record: Option<RecordId>,
+    shadows: Shadows,
+    /// The shadow that the first of `rules` waits for.
+    missing_shadow: Option<ShadowKey>,
 }
 
 pub(super) struct Run<'a> {
@@ -98,6 +101,8 @@ impl<'a> Step<'a> {
             trace_id: OnceCell::new(),
             error: None,
             record: None,
+            shadows: Shadows::new(),
+            missing_shadow: None,
         }
     }
 
@@ -182,7 +187,8 @@ impl<'a> Run<'a> {
                 .backlog
                 .enqueue(self.state.publisher.subject.clone(), bytes, uses_reserve);
         let Some((ticket, engine)) = ticket.zip(engine.this.upgrade()) else {
-            return self.shed(engine);
+            let error = "too many messages wait for costly rules on this node".to_owned();
+            return self.shed(engine, &failure("Overload", "", error));
         };
         let mut run = self.into_owned(&engine);
         vec![Box::pin(async move {
@@ -190,10 +196,18 @@ impl<'a> Run<'a> {
             yield_now().await;
             ticket.wait_for_turn().await;
             let mut is_done = must_wait && run.advance(&engine, INLINE_WORK);
-            if !is_done {
-                status::count_costly();
-            }
+            let mut is_costly = false;
             while !is_done {
+                if let Some(key) = run.step.missing_shadow.take() {
+                    let document = engine.read_shadow(&key).await;
+                    run.accept_shadow(&engine, key, document);
+                    is_done = run.advance(&engine, INLINE_WORK);
+                    continue;
+                }
+
+                if !std::mem::replace(&mut is_costly, true) {
+                    status::count_costly();
+                }
                 let shared = Arc::clone(&engine);
                 let turn = move || (run.advance(&shared, usize::MAX), run);
                 let Some(progress) = run_blocking(&engine.rule_threads, turn).await else {
@@ -206,6 +220,33 @@ impl<'a> Run<'a> {
         })]
     }
 
+    /// After a failed read, only the rule that needs the shadow fails and gets a retry.
+    fn accept_shadow(
+        &mut self,
+        engine: &RuleEngine,
+        key: ShadowKey,
+        document: Result<Option<Bytes>, String>,
+    ) {
+        let Self { step, state } = self;
+        match document {
+            Ok(document) => {
+                step.shadows.insert(key, document);
+            },
+            Err(error) => {
+                let rule = step.rules.pop_front().into_iter().collect();
+                let mut retry = Self::new(step.message.clone(), state.publisher.clone(), rule);
+                retry.step.provenance.clone_from(&step.provenance);
+                retry.step.error.clone_from(&step.error);
+                retry.step.record = step.record;
+                retry.state.connection.clone_from(&state.connection);
+                retry.state.earlier_rules = state.earlier_rules;
+                retry.state.republishes = state.republishes;
+                let failure = failure("GetThingShadow", key.device.as_str(), error);
+                state.pending.extend(retry.shed(engine, &failure));
+            },
+        }
+    }
+
     fn steps(&self) -> impl Iterator<Item = &Step<'a>> {
         let waiting: &VecDeque<Step<'a>> = &self.state.waiting;
         std::iter::once(&self.step).chain(waiting)
@@ -213,13 +254,11 @@ impl<'a> Run<'a> {
 
     /// Fails the remaining rules. Their error actions do not run, because they would add to the overload.
     /// A retry continues with those rules.
-    fn shed(mut self, engine: &RuleEngine) -> Pending {
-        let error = "too many messages wait for costly rules on this node".to_owned();
-        let failure = failure("Overload", "", error);
+    fn shed(mut self, engine: &RuleEngine, failure: &Failure) -> Pending {
         for active in self.steps().flat_map(|step| &step.rules) {
             active
                 .meter
-                .record_failure(&failure, self.step.message.received_at);
+                .record_failure(failure, self.step.message.received_at);
         }
 
         let mut pending = std::mem::take(&mut self.state.pending);
@@ -239,7 +278,7 @@ impl<'a> Run<'a> {
         Run {
             state: RunState {
                 publisher: state.publisher.into_owned(),
-                connection: engine.connection(&message),
+                connection: state.connection.or_else(|| engine.connection(&message)),
                 cause_id: state.cause_id,
                 earlier_rules: state.earlier_rules,
                 is_untraced: state.is_untraced,
@@ -254,6 +293,8 @@ impl<'a> Run<'a> {
                 trace_id: step.trace_id,
                 error: step.error,
                 record: step.record,
+                shadows: step.shadows,
+                missing_shadow: step.missing_shadow,
             },
         }
     }
@@ -269,7 +310,8 @@ impl<'a> Run<'a> {
             let step = &self.step;
             let mut input = Input::new(&step.message, &environment)
                 .with_allowance(allowance.saturating_sub(work))
-                .with_provenance(&step.provenance);
+                .with_provenance(&step.provenance)
+                .with_shadows(&step.shadows);
             if step.error.is_none() {
                 input = input.only_for(step.rules.iter().map(|active| &active.rule));
             }
@@ -289,11 +331,13 @@ impl<'a> Run<'a> {
             }
             work += input.work();
             let trace_id = std::mem::take(&mut input.trace_id);
+            let missing_shadow = input.take_missing_shadow();
             drop(input);
 
             if applied < self.step.rules.len() {
                 self.step.rules.drain(..applied);
                 self.step.trace_id = trace_id;
+                self.step.missing_shadow = missing_shadow;
                 return false;
             }
             match self.state.waiting.pop_front() {

@@ -59,6 +59,9 @@ impl RunState<'_> {
             return false;
         }
 
+        let result = input
+            .authorize_shadows(self.effective_publisher(firing))
+            .and(result);
         if step.error.is_none() {
             active.meter.record_message(is_match);
         }
@@ -72,7 +75,7 @@ impl RunState<'_> {
                     .enumerate()
                     .map(|(index, (action, target))| {
                         let record = firing.result_id(index);
-                        self.act(firing, action, target, payload.clone(), record)
+                        self.act(firing, action, target, action.encode(&payload), record)
                     })
                     .collect(),
                 Err(error) => vec![reject("Loop", &step.message.topic, error)],
@@ -168,9 +171,13 @@ impl RunState<'_> {
                 return self.republish(firing, message, &provenance, record);
             };
             message.publisher.clone_from(&original.publisher);
-            firing
-                .engine
-                .send_to_sink(sink, &firing.active.name, &message, record)
+            firing.engine.send_to_sink(
+                sink,
+                &firing.active.name,
+                action.resource.as_deref(),
+                &message,
+                record,
+            )
         });
         started.unwrap_or_else(|error| match &action.sink {
             Some(sink) => reject(SINK, sink.as_str(), error),
