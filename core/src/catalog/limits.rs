@@ -4,6 +4,7 @@ use crate::{
     artifacts,
     groups::{self, Group},
     ids::Name,
+    policy::NO_PERMISSIONS_POLICY,
     resource::{
         BYTES_MAX, Catalog, ChangeError, Kind, RESOURCES_MAX, Resource, SPEC_BYTES_MAX,
         resource_bytes,
@@ -11,6 +12,16 @@ use crate::{
     streams,
     users::{Token, token},
 };
+
+/// Room above the catalog's limits for the resources that [`has_reserve`] names.
+const RESERVED_RESOURCES: usize = 5_000;
+const RESERVED_BYTES: usize = 8 << 20;
+
+/// Administrators need these to log in, and to grant or withdraw access.
+fn has_reserve(kind: Kind, name: &Name) -> bool {
+    matches!(kind, Kind::User | Kind::Role | Kind::Token | Kind::Session)
+        || kind == Kind::Policy && name.as_str() == NO_PERMISSIONS_POLICY
+}
 
 /// Rejects a resource that would exceed a limit.
 pub(super) fn check(
@@ -24,15 +35,8 @@ pub(super) fn check(
         let max = SPEC_BYTES_MAX;
         return Err(ChangeError::TooLarge { bytes, max });
     }
-    let full = |what: &'static str, max| ChangeError::Full {
-        what: what.into(),
-        max,
-    };
     let before = catalog.get_stored(kind, name);
     check_artifact(catalog, kind, name, resource)?;
-    if before.is_none() && catalog.len() >= RESOURCES_MAX {
-        return Err(full("resources", RESOURCES_MAX));
-    }
     if before.is_none()
         && kind == Kind::Token
         && let Some(token) = Token::from_resource(resource)
@@ -63,13 +67,42 @@ pub(super) fn check(
             groups::spec::DYNAMIC_GROUPS_MAX,
         ));
     }
+    check_totals(catalog, kind, name, resource)
+}
+
+fn check_totals(
+    catalog: &Catalog,
+    kind: Kind,
+    name: &Name,
+    resource: &Resource,
+) -> Result<(), ChangeError> {
+    let (resources_max, bytes_max) = if has_reserve(kind, name) {
+        (
+            RESOURCES_MAX + RESERVED_RESOURCES,
+            BYTES_MAX + RESERVED_BYTES,
+        )
+    } else {
+        (RESOURCES_MAX, BYTES_MAX)
+    };
+    let before = catalog.get_stored(kind, name);
+    if before.is_none() && catalog.len() >= resources_max {
+        return Err(full("resources", resources_max));
+    }
+
     let freed = before.map_or(0, |before| resource_bytes(name, before));
     let bytes = catalog.bytes() - freed + resource_bytes(name, resource);
     // Shrinking a resource is always allowed.
-    if bytes > BYTES_MAX && bytes > catalog.bytes() {
-        return Err(full("bytes", BYTES_MAX));
+    if bytes > bytes_max && bytes > catalog.bytes() {
+        return Err(full("bytes", bytes_max));
     }
     Ok(())
+}
+
+fn full(what: &'static str, max: usize) -> ChangeError {
+    ChangeError::Full {
+        what: what.into(),
+        max,
+    }
 }
 
 fn check_artifact(

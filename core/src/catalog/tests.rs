@@ -294,6 +294,12 @@ fn the_catalog_has_bounds() {
         .decide(&change(Kind::Group, "8", Verb::Delete))
         .unwrap();
     world.put(Kind::Group, "x", "{}").unwrap();
+
+    // A full catalog does not lock administrators out.
+    world.put(Kind::Role, "rescue", "{}").unwrap();
+    world
+        .put(Kind::User, "ada", r#"{"roles":["admin"]}"#)
+        .unwrap();
 }
 
 #[test]
@@ -322,6 +328,11 @@ fn total_size_is_limited_and_shrinking_is_always_allowed() {
     assert!(world.catalog.bytes() > BYTES_MAX - 2000);
     world.put(Kind::Group, "0", "{}").unwrap();
     world.put(Kind::Group, "x", &described(900)).unwrap();
+
+    for role in ["a", "b", "c"] {
+        world.put(Kind::Role, role, &described(1000)).unwrap();
+    }
+    assert!(world.catalog.bytes() > BYTES_MAX, "roles use the reserve");
 }
 
 #[test]
