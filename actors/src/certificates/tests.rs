@@ -432,8 +432,16 @@ fn a_record_keeps_its_bytes_unless_it_uses_the_fields_of_release_0_4() {
         other_devices: vec![DeviceId::parse("b").expect("a device ID")],
         ..certificate(1)
     };
+    let inline = Certificate {
+        inline_policies: [("p".parse().expect("a name"), "d".into())].into(),
+        ..certificate(1)
+    };
     let option = codec::encode(0, &old.replaces).expect("encodes");
-    for (record, tail) in [(old, option), (new, vec![0, 2, 0, 1, 1, 1, b'b'])] {
+    for (record, tail) in [
+        (old, option),
+        (new, vec![0, 2, 0, 1, 1, 1, b'b']),
+        (inline, vec![0, 3, 0, 0, 0, 1, 1, b'p', 1, b'd']),
+    ] {
         let bytes = codec::encode(2, &record).expect("encodes");
         assert!(bytes.ends_with(&tail), "{bytes:?}");
         assert_eq!(codec::decode(2, &bytes).ok(), Some(record));

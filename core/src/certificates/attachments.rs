@@ -1,5 +1,7 @@
 //! The devices of a certificate, and the client IDs that its policies can allow.
 
+use std::{collections::BTreeMap, sync::Arc};
+
 use serde::{Deserialize, Serialize};
 
 use super::Certificate;
@@ -9,6 +11,11 @@ use crate::ids::{ClientId, DeviceId, Name};
 pub const NO_PERMISSIONS_POLICY: &str = "aws:no-permissions";
 /// Maximum devices per certificate. Each connect reads the whole list.
 pub const DEVICES_MAX: usize = 100;
+/// Maximum size of all inline policies of a certificate. A page of 1,000 records must fit a message between nodes.
+pub const INLINE_POLICY_BYTES_MAX: usize = 8 << 10;
+
+/// Policy documents by name.
+pub type InlinePolicies = BTreeMap<Name, Arc<str>>;
 
 /// The client IDs that a policy can allow on a listener for registered certificates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,14 +62,26 @@ impl Certificate {
             .filter(|name| name.as_str() != NO_PERMISSIONS_POLICY)
     }
 
+    /// The policies that are not inline.
+    pub fn catalog_policies(&self) -> Vec<Name> {
+        let names = self.policies.iter();
+        names
+            .filter(|name| !self.inline_policies.contains_key(*name))
+            .cloned()
+            .collect()
+    }
+
     /// Whether both records give an open connection the same permissions. The revocation list covers the status.
     pub fn grants_same_access(&self, other: &Self) -> bool {
         self.devices().eq(other.devices())
             && self.policies == other.policies
+            && self.inline_policies == other.inline_policies
             && self.client_ids == other.client_ids
     }
 
     pub(super) fn normalize_attachments(&mut self) {
+        self.inline_policies
+            .retain(|name, _| self.policies.contains(name));
         if let Some(first) = &self.device {
             self.other_devices.retain(|other| other != first);
             if self.client_ids == ClientIdScope::Any {

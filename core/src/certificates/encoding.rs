@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Certificate, CertificateId, ClientIdScope};
+use super::{Certificate, CertificateId, ClientIdScope, InlinePolicies};
 use crate::ids::DeviceId;
 
 /// The first two variants have the bytes of `Option<CertificateId>`, the last field in release 0.3.
@@ -13,6 +13,12 @@ enum Tail<'a> {
     None,
     Replaces(CertificateId),
     V0_4(Option<CertificateId>, ClientIdScope, Cow<'a, [DeviceId]>),
+    Inline(
+        Option<CertificateId>,
+        ClientIdScope,
+        Cow<'a, [DeviceId]>,
+        Cow<'a, InlinePolicies>,
+    ),
 }
 
 #[derive(Serialize)]
@@ -23,7 +29,14 @@ struct Decoded(#[serde(with = "Certificate")] Certificate, Tail<'static>);
 
 impl Serialize for Certificate {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let tail = if self.client_ids == ClientIdScope::Default && self.other_devices.is_empty() {
+        let tail = if !self.inline_policies.is_empty() {
+            Tail::Inline(
+                self.replaces,
+                self.client_ids,
+                Cow::Borrowed(&self.other_devices),
+                Cow::Borrowed(&self.inline_policies),
+            )
+        } else if self.client_ids == ClientIdScope::Default && self.other_devices.is_empty() {
             self.replaces.map_or(Tail::None, Tail::Replaces)
         } else {
             Tail::V0_4(
@@ -49,6 +62,13 @@ impl<'de> Deserialize<'de> for Certificate {
                 replaces,
                 client_ids,
                 other_devices: others.into_owned(),
+                ..head
+            },
+            Tail::Inline(replaces, client_ids, others, policies) => Self {
+                replaces,
+                client_ids,
+                other_devices: others.into_owned(),
+                inline_policies: policies.into_owned(),
                 ..head
             },
         })

@@ -22,7 +22,9 @@ mod status;
 #[cfg(test)]
 mod tests;
 
-pub use attachments::{ClientIdScope, DEVICES_MAX, NO_PERMISSIONS_POLICY};
+pub use attachments::{
+    ClientIdScope, DEVICES_MAX, INLINE_POLICY_BYTES_MAX, InlinePolicies, NO_PERMISSIONS_POLICY,
+};
 pub use by_age::AgePageRequest;
 pub use common_name::{UNNAMED, proven_common_name, requested_common_name};
 pub use expiry::{EXPIRED_RETENTION, ExpiryWindow, expiring_event};

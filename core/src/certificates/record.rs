@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{CertificateId, ClientIdScope, DEVICES_MAX, ExpiryWindow, Status};
+use super::{
+    CertificateId, ClientIdScope, DEVICES_MAX, ExpiryWindow, INLINE_POLICY_BYTES_MAX,
+    InlinePolicies, Status,
+};
 use crate::{
     ids::{DeviceId, Name},
     time::Timestamp,
@@ -61,6 +64,9 @@ pub struct Certificate {
     /// The attached devices after `device`. Since 0.4.
     #[serde(skip)]
     pub other_devices: Vec<DeviceId>,
+    /// The documents of those `policies` that are not in the catalog. Since 0.4.
+    #[serde(skip)]
+    pub inline_policies: InlinePolicies,
 }
 
 /// The precondition of an update.
@@ -197,6 +203,7 @@ impl Certificate {
             replaces: None,
             client_ids: ClientIdScope::Default,
             other_devices: Vec::new(),
+            inline_policies: InlinePolicies::new(),
         }
     }
 
@@ -211,6 +218,14 @@ impl Certificate {
         }
         if self.policies.len() > POLICIES_MAX {
             return too_large("at most 10 policies can be attached to it");
+        }
+        let inline_bytes: usize = self
+            .inline_policies
+            .values()
+            .map(|document| document.len())
+            .sum();
+        if inline_bytes > INLINE_POLICY_BYTES_MAX {
+            return too_large("its inline policies can have at most 8 KiB together");
         }
         if self.devices().count() > DEVICES_MAX {
             return too_large("it can be attached to at most 100 devices");

@@ -10,7 +10,7 @@ use crate::{
     catalog::Change,
     device::Presence,
     ids::Name,
-    policy::Holder,
+    policy::{Holder, Policy},
     provisioning::TemplateSpec as Template,
     query::QueryableDevice,
     resource::Catalog,
@@ -48,6 +48,8 @@ pub enum Grant<'a> {
     Detach(&'a Name),
     /// A policy is created from this inline document, and attached.
     Inline(&'a str, Holder<'a>),
+    /// An inline policy with this document is detached or replaced.
+    DetachInline(&'a str),
     /// A claim certificate that provisions devices by this template.
     Claim(&'a Template),
     /// Control of a common name that many devices share.
@@ -89,12 +91,13 @@ impl Permissions {
                 &format!("detaching the policy `{policy}`, which has a Deny statement,"),
             ),
             Grant::Inline(document, holder) => {
-                // The policy is stored in the catalog, which all devices share.
+                // No administrator has approved the document, and it may be stored in the catalog.
                 let stored =
                     Self::from_predicate(|area, verb| (area, verb) == (Area::Devices, Verb::Write));
                 let needed = stored.union(Self::for_policy_document(document, holder));
                 self.require(&needed, "creating this inline policy")
             },
+            Grant::DetachInline(document) => self.check_inline_removal(document),
             Grant::Claim(template) => self.require(
                 &catalog_changes::by_template(catalog, template),
                 "creating a claim for this template",
@@ -113,6 +116,16 @@ impl Permissions {
                 }
             },
         }
+    }
+
+    fn check_inline_removal(&self, document: &str) -> Result<(), EscalationError> {
+        if Policy::parse(document).is_ok_and(|policy| !policy.denies()) {
+            return Ok(());
+        }
+        self.require(
+            &Self::fleet_wide(),
+            "changing an inline policy that has a Deny statement",
+        )
     }
 
     fn check_change(&self, catalog: &Catalog, change: &Change) -> Result<(), EscalationError> {

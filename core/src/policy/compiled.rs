@@ -1,19 +1,20 @@
 //! A policy, and a policy bound to a client.
 
 mod receive;
+mod rules;
 #[cfg(test)]
 mod tests;
 
 use std::sync::{Arc, LazyLock};
 
 pub use self::receive::ReceiveRules;
+use self::rules::Rules;
 use super::{
     action::{Action, Kind},
     built_in,
     condition::Condition,
     document::{PolicyError, Statement, Subject, parse},
-    extent::DEVICE_ROOTS,
-    pattern::{Pattern, Patterns, Values, residuals_after, tokens},
+    pattern::Values,
     reserved::client_may_publish,
     variables::{CLIENT_ID, COMMON_NAME, Context, THING_NAME, Variable},
 };
@@ -69,12 +70,6 @@ enum Slot {
     Variable(Arc<str>),
     /// A condition, and whether it applies to `iot:Connect`. It precedes its patterns, and matches the empty text if it holds.
     Condition(Arc<Condition>, bool),
-}
-
-#[derive(Debug, Default)]
-struct Rules {
-    deny: Patterns,
-    allow: Patterns,
 }
 
 /// A variable's value, sharing the text of the id it comes from.
@@ -171,6 +166,7 @@ impl Policy {
             allow,
             actions: vec![action],
             resources: vec![format!("{}{pattern}", action.kind().prefix()).into()],
+            excluded: Vec::new(),
             condition: None,
         });
         Self::from_statements(statements.collect())
@@ -182,6 +178,10 @@ impl Policy {
             .variables
             .iter()
             .filter_map(|name| Variable::parse(name))
+    }
+
+    pub(super) fn variable_names(&self) -> &[Arc<str>] {
+        &self.rules.variables
     }
 
     pub(super) fn statements(&self) -> &[Statement] {
@@ -271,13 +271,8 @@ impl Compiled {
     /// Whether an action on a resource is granted. The resource is the bare name: a client id, a topic, a filter
     /// without `$share/{group}/`, a thing.
     pub fn allows(&self, action: Action, name: &str) -> bool {
-        let Some(rules) = self.rules.actions.get(action.index()) else {
-            return false;
-        };
-        let values = &*self.values;
-        let kind = action.kind();
-        !rules.deny.match_any(name, &DenyValues { values })
-            && rules.allow.match_any(name, &AllowValues { values, kind })
+        let rules = self.rules.actions.get(action.index());
+        rules.is_some_and(|rules| rules.allows(&self.values, action.kind(), name, None))
     }
 
     /// Whether an action on a shadow is granted. A named shadow is a resource of its own, `thing/{thing}/{shadow}`.
@@ -310,14 +305,18 @@ impl Compiled {
         // No topic contains NUL, so these match only wildcards: one for any length, and for any number of levels.
         let rules = self.rules.actions.get(Action::Publish.index());
         let allows = |rest: &str| self.allows(Action::Publish, &[prefix, rest].concat());
-        rules.is_some_and(|rules| rules.deny.is_empty())
+        rules.is_some_and(|rules| rules.deny.is_empty() && rules.inverted.is_empty())
             && allows("\0")
             && allows(&"\0/".repeat(64))
     }
 
-    /// Authorizes a subscription. For a shared one, checks the filter without the group prefix.
+    /// Authorizes a subscription. A policy can name a shared one with or without its group prefix.
     pub fn may_subscribe(&self, filter: &Filter) -> bool {
-        self.allows(Action::Subscribe, filter.pattern())
+        let shared = filter.group().map(|_| filter.as_str());
+        let rules = self.rules.actions.get(Action::Subscribe.index());
+        rules.is_some_and(|rules| {
+            rules.allows(&self.values, Kind::TopicFilter, filter.pattern(), shared)
+        })
     }
 
     /// Whether a delivery is granted.
@@ -349,43 +348,6 @@ impl RuleSet {
         set.variables.sort_unstable();
         set.variables.dedup();
         set
-    }
-
-    fn rules_for(&mut self, action: Action, statements: &[Statement]) -> Rules {
-        let mut rules = Rules::default();
-        for statement in statements
-            .iter()
-            .filter(|one| one.actions.contains(&action))
-        {
-            let guard = statement.condition.clone().map(|condition| {
-                self.slot_index(Slot::Condition(condition, action == Action::Connect))
-            });
-            for resource in &statement.resources {
-                let mut resource = resource.to_string();
-                if statement.allow && resource.contains(CLIENT_ID) {
-                    for root in DEVICE_ROOTS {
-                        resource = resource.replace(
-                            &format!("{root}${{{CLIENT_ID}}}"),
-                            &format!("{root}${{{DEVICE_CLIENT_ID}}}"),
-                        );
-                    }
-                }
-                // Cannot fail, because parsing validated the document.
-                let tokens = tokens(&resource).unwrap_or_default();
-                for rest in residuals_after(&tokens, action.kind().prefix()) {
-                    let pattern = Pattern::new(rest, |name| {
-                        self.slot_index(Slot::Variable(Arc::clone(name)))
-                    })
-                    .after(guard);
-                    if statement.allow {
-                        rules.allow.push(pattern);
-                    } else {
-                        rules.deny.push_unshared(pattern);
-                    }
-                }
-            }
-        }
-        rules
     }
 
     /// Returns the index of a slot, and adds the slot if necessary. One document cannot exhaust the indexes.

@@ -24,11 +24,18 @@ pub const POLICY_BYTES_MAX: usize = 16 * 1024;
 pub const PATTERNS_MAX: usize = 2_000;
 
 /// The one version of the language that has variables.
-const VERSION: &str = "2012-10-17";
+pub(super) const VERSION: &str = "2012-10-17";
 
 /// The supported statement elements. The next list has elements of other AWS policy types.
-const ELEMENTS: [&str; 5] = ["Sid", "Effect", "Action", "Resource", "Condition"];
-const UNSUPPORTED: [&str; 4] = ["NotAction", "NotResource", "Principal", "NotPrincipal"];
+const ELEMENTS: [&str; 6] = [
+    "Sid",
+    "Effect",
+    "Action",
+    "Resource",
+    "NotResource",
+    "Condition",
+];
+const UNSUPPORTED: [&str; 3] = ["NotAction", "Principal", "NotPrincipal"];
 
 /// An invalid policy document.
 #[derive(Debug, PartialEq, Eq, Error)]
@@ -106,6 +113,8 @@ pub(super) struct Statement {
     pub(super) actions: Vec<Action>,
     /// Patterns of the form `kind/name`, already validated.
     pub(super) resources: Vec<Box<str>>,
+    /// The patterns of `NotResource`. If there are any, `resources` is `*`.
+    pub(super) excluded: Vec<Box<str>>,
     pub(super) condition: Option<Arc<Condition>>,
 }
 
@@ -131,7 +140,9 @@ pub(super) fn parse(text: &str, subject: Subject) -> Result<Vec<Statement>, Poli
         .collect::<Result<Vec<_>, _>>()?;
     let patterns: usize = statements
         .iter()
-        .map(|statement| statement.actions.len() * statement.resources.len())
+        .map(|statement| {
+            statement.actions.len() * (statement.resources.len() + statement.excluded.len())
+        })
         .sum();
     if patterns > PATTERNS_MAX {
         return Err(PolicyError::TooManyPatterns);
@@ -147,7 +158,7 @@ struct Parts<'a> {
     resources: Vec<(&'a str, Resource)>,
 }
 
-fn statement(
+pub(super) fn statement(
     json: &Json,
     place: PolicyLocation,
     subject: Subject,
@@ -180,24 +191,15 @@ fn statement(
         }
         parts.actions.push((text, named));
     }
-    for text in texts(members, place, "Resource")? {
-        let read = resource::read(text, subject);
-        let read = read.map_err(|cause| parts.value_error("Resource", text, cause))?;
-        if read == Resource::Foreign && !parts.allow {
-            return Err(parts.value_error(
-                "Resource",
-                text,
-                "this server has no such resource to deny",
-            ));
-        }
-        parts.resources.push((text, read));
-    }
+
+    parts.read_resources(members, subject)?;
     parts.check()?;
     // This follows the check, so that stored policies with `iotjobsdata:*` on a topic stay valid.
     for (text, named) in &mut parts.actions {
         named.here.retain(|action| action.is_in_service_of(text));
     }
-    Ok(parts.into_statement(condition))
+    let excluded = parts.read_excluded(members, subject)?;
+    Ok(parts.into_statement(condition, excluded))
 }
 
 fn allows(effect: &Json, place: PolicyLocation) -> Result<bool, PolicyError> {
@@ -211,7 +213,36 @@ fn allows(effect: &Json, place: PolicyLocation) -> Result<bool, PolicyError> {
     }
 }
 
-impl Parts<'_> {
+impl<'a> Parts<'a> {
+    fn read_resources(
+        &mut self,
+        members: &'a JsonObject,
+        subject: Subject,
+    ) -> Result<(), PolicyError> {
+        let place = self.place;
+        let resources = match (members.get("NotResource"), members.get("Resource")) {
+            (None, _) => texts(members, place, "Resource")?,
+            (Some(_), None) => vec!["*"],
+            (Some(_), Some(_)) => {
+                let element = "Resource together with NotResource";
+                return Err(PolicyError::Unsupported { place, element });
+            },
+        };
+        for text in resources {
+            let read = resource::read(text, subject);
+            let read = read.map_err(|cause| self.value_error("Resource", text, cause))?;
+            if read == Resource::Foreign && !self.allow {
+                return Err(self.value_error(
+                    "Resource",
+                    text,
+                    "this server has no such resource to deny",
+                ));
+            }
+            self.resources.push((text, read));
+        }
+        Ok(())
+    }
+
     /// Every action and resource of a `Deny` must have an effect. An `Allow` may contain mismatched
     /// ones, as AWS policies do, if it allows something or the rest applies to other services.
     fn check(&self) -> Result<(), PolicyError> {
@@ -260,7 +291,57 @@ impl Parts<'_> {
         Ok(())
     }
 
-    fn into_statement(self, condition: Option<Arc<Condition>>) -> Statement {
+    /// Reads `NotResource`. An entry that matches nothing is as dangerous as such a `Deny`.
+    fn read_excluded(
+        &self,
+        members: &JsonObject,
+        subject: Subject,
+    ) -> Result<Vec<Box<str>>, PolicyError> {
+        let mut excluded = Vec::new();
+        if members.get("NotResource").is_none() {
+            return Ok(excluded);
+        }
+
+        for text in texts(members, self.place, "NotResource")? {
+            let error = |cause: &str| self.value_error("NotResource", text, cause);
+            let read = resource::read(text, subject).map_err(|cause| error(&cause))?;
+            let applies = self
+                .actions
+                .iter()
+                .any(|(_, named)| can_apply(named, &read));
+            let Some(pattern) = read.into_local().filter(|_| applies) else {
+                let hint = resource::unmatched_hint(text);
+                return Err(error(
+                    hint.unwrap_or("no Action of this statement applies to this resource"),
+                ));
+            };
+            excluded.push(pattern);
+        }
+
+        let is_excluded = |action: &Action| {
+            excluded
+                .iter()
+                .any(|pattern| resource::matches_all(pattern, action.kind()))
+        };
+        let idle = self
+            .actions
+            .iter()
+            .find(|(_, named)| !self.allow && named.here.iter().all(is_excluded));
+        if let Some((text, _)) = idle {
+            return Err(self.value_error(
+                "Action",
+                text,
+                "NotResource excludes all of its resources",
+            ));
+        }
+        Ok(excluded)
+    }
+
+    fn into_statement(
+        self,
+        condition: Option<Arc<Condition>>,
+        excluded: Vec<Box<str>>,
+    ) -> Statement {
         let mut actions: Vec<_> = self
             .actions
             .into_iter()
@@ -272,6 +353,7 @@ impl Parts<'_> {
         Statement {
             allow: self.allow,
             condition,
+            excluded,
             actions,
             resources: resources
                 .filter_map(|(_, read)| read.into_local())

@@ -51,6 +51,7 @@ impl Policy {
                         found.push(CrossDeviceGrant {
                             action,
                             includes_aws: name.starts_with("${")
+                                || name.starts_with("$share")
                                 || can_start_with(&format!("{}$aws/", kind.prefix())),
                             includes_delete: resource.ends_with(['*', '?', '}'])
                                 || resource.ends_with("/delete"),
@@ -77,6 +78,11 @@ impl Policy {
             .collect()
     }
 
+    /// Whether the policy has `Deny` statements and no others.
+    pub fn is_deny_only(&self) -> bool {
+        self.denies() && self.statements().iter().all(|statement| !statement.allow)
+    }
+
     /// Whether the policy has a `Deny` statement. Removing such a policy widens the others.
     pub(crate) fn denies(&self) -> bool {
         self.statements().iter().any(|statement| !statement.allow)
@@ -90,9 +96,7 @@ impl Catalog {
         let parsed = self
             .get(kind, policy)
             .and_then(|stored| Policy::parse(&kind.redact(&stored.spec)).ok());
-        parsed.is_some_and(|parsed| {
-            parsed.denies() && parsed.statements().iter().all(|statement| !statement.allow)
-        })
+        parsed.as_ref().is_some_and(Policy::is_deny_only)
     }
 }
 

@@ -10,7 +10,7 @@
 //! server regardless of policy; see [`client_may_publish`].
 //!
 //! A partly understood policy would be a security hole. The parser therefore rejects unknown
-//! conditions, `NotAction`, `NotResource`, `Principal`, variables that never have a value, and
+//! conditions, `NotAction`, `Principal`, variables that never have a value, and
 //! patterns that cannot match. The error names the statement, element and value. Because clients
 //! choose their IDs, a variable without a usable value grants nothing and evades no `Deny`.
 
@@ -18,8 +18,11 @@ mod action;
 pub mod built_in;
 mod compiled;
 mod condition;
+mod connect;
 mod document;
 mod extent;
+mod import;
+mod inline;
 mod pattern;
 mod reserved;
 mod resource;
@@ -33,7 +36,10 @@ pub use compiled::{Compiled, Policy, ReceiveRules};
 pub use document::{PATTERNS_MAX, POLICY_BYTES_MAX, PolicyError, PolicyLocation, Subject};
 pub(crate) use extent::DEVICE_ROOTS;
 pub use extent::Holder;
+pub use import::{ImportedPolicy, import};
+pub use inline::{InlinePolicyError, check_inline_policy};
 pub use reserved::client_may_publish;
+pub use resource::matches as matches_pattern;
 pub use variables::{Context, NAME_ATTRIBUTES, SUBJECT_VARIABLE, Variable};
 pub use versions::{PolicyOperation, VERSIONS_MAX, Version, Versions};
 

@@ -246,6 +246,17 @@ impl Pattern {
     }
 }
 
+impl FromIterator<Pattern> for Patterns {
+    /// Shares no prefixes, so the result suits any [`Values`].
+    fn from_iter<I: IntoIterator<Item = Pattern>>(patterns: I) -> Self {
+        let mut all = Self::default();
+        for pattern in patterns {
+            all.push_unshared(pattern);
+        }
+        all
+    }
+}
+
 impl Patterns {
     pub(super) const fn is_empty(&self) -> bool {
         self.bundles.is_empty()
@@ -300,6 +311,24 @@ impl Patterns {
             }
         }
         patterns
+    }
+
+    /// Matches the whole text of a shared subscription. Only patterns that start with `$share` take part, because
+    /// the client chooses its group: `*/lamp/*` must not allow `$share/lamp/#`.
+    pub(super) fn match_shared(&self, text: &str, values: &impl Values) -> bool {
+        self.bundles.iter().any(|bundle| {
+            let rest = bundle
+                .head
+                .iter()
+                .try_fold(text, |rest, part| part.strip(rest, values));
+            bundle.tails.iter().any(|tail| {
+                let mut parts = bundle.head.iter().chain(&tail.parts);
+                // A condition precedes its pattern as a variable.
+                let first = parts.find(|part| !matches!(part, Part::Variable(_)));
+                matches!(first, Some(Part::Literal(start)) if start.starts_with("$share"))
+                    && rest.is_some_and(|rest| tail.matches(rest, values))
+            })
+        })
     }
 
     pub(super) fn match_any(&self, text: &str, values: &impl Values) -> bool {

@@ -137,7 +137,7 @@ fn arn_resource(arn: &str) -> Result<Option<&str>, String> {
 }
 
 /// Whether a pattern without variables matches a text.
-pub(super) fn matches(pattern: &str, text: &str) -> bool {
+pub fn matches(pattern: &str, text: &str) -> bool {
     let tokens = tokens(pattern).unwrap_or_default();
     Pattern::new(&tokens, |_| u16::MAX).matches(text, &NoValues)
 }
@@ -151,7 +151,7 @@ pub(super) fn can_match(pattern: &str, kind: Kind) -> bool {
             Kind::None => name.iter().all(|token| *token == Token::Any),
             Kind::Client | Kind::Topic | Kind::TopicFilter | Kind::Thing => {
                 !name.is_empty()
-                    && !is_shared(name)
+                    && (kind == Kind::TopicFilter || !is_shared(name))
                     && name.iter().all(|token| match token {
                         Token::Character(character) => kind.allows_char(*character),
                         Token::Any | Token::One | Token::Variable(_) => true,
@@ -160,8 +160,15 @@ pub(super) fn can_match(pattern: &str, kind: Kind) -> bool {
         })
 }
 
-/// Returns whether a name starts like a shared subscription, which is authorized without its group
-/// prefix.
+/// Whether every name of a kind evidently matches a pattern over `kind/name`.
+pub(super) fn matches_all(pattern: &str, kind: Kind) -> bool {
+    let tokens = tokens(pattern).unwrap_or_default();
+    residuals_after(&tokens, kind.prefix())
+        .into_iter()
+        .any(|name| matches!(name, [Token::Any]))
+}
+
+/// Returns whether a name starts like a shared subscription.
 fn is_shared(name: &[Token]) -> bool {
     let begin = "$share/".chars().map(Token::Character);
     name.len() > "$share/".len() && begin.zip(name).all(|(wanted, token)| wanted == *token)
@@ -169,10 +176,8 @@ fn is_shared(name: &[Token]) -> bool {
 
 /// Explains common mistakes in a resource that no action applies to.
 pub(super) fn unmatched_hint(text: &str) -> Option<&'static str> {
-    if text.contains("topicfilter/$share/") {
-        Some(
-            "a shared subscription is authorized by the filter after its group; remove `$share/GROUP/`",
-        )
+    if text.contains("topic/$share/") {
+        Some("a message is authorized by its own topic; remove `$share/GROUP/`")
     } else if text.contains("topic/") && text.contains(['+', '#']) {
         Some("a topic cannot contain + or #; in a policy the wildcards are * and ?")
     } else {

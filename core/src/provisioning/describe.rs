@@ -23,6 +23,8 @@ pub struct ResolvedTemplate {
     pub status: Status,
     /// The policies to attach to the certificate.
     pub policies: Vec<TemplatePolicy>,
+    /// A policy document depends on parameters, so it can differ for each device.
+    pub has_computed_document: bool,
     /// The device configuration returned to the device.
     pub configuration: BTreeMap<String, String>,
 }
@@ -95,6 +97,7 @@ impl Template {
             source,
             status,
             policies: policies.collect::<Result<_, TemplateEvalError>>()?,
+            has_computed_document: self.policies.iter().any(|policy| matches!(policy, PolicyPart::Document(document) if !document.is_constant())),
             configuration: configuration.collect::<Result<_, TemplateEvalError>>()?,
         })
     }

@@ -4,13 +4,22 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, AllowValues, Compiled, DenyValues, Kind, Pattern, RuleSet, Rules};
+use super::{Action, AllowValues, Compiled, DenyValues, Kind, RuleSet, Rules, rules::Inverted};
+use crate::policy::pattern::{Pattern, Patterns};
 
 /// Patterns without variables. Part of the wire format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReceiveRules {
     deny: Vec<Pattern>,
     allow: Vec<Pattern>,
+    inverted: Vec<InvertedPatterns>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct InvertedPatterns {
+    allow: bool,
+    included: Vec<Pattern>,
+    excluded: Vec<Pattern>,
 }
 
 impl Compiled {
@@ -22,12 +31,25 @@ impl Compiled {
             .get(Action::Receive.index())
             .unwrap_or(&none);
         let values = &*self.values;
+        let substitute = |patterns: &Patterns, grants: bool| {
+            if grants {
+                patterns.substitute(&AllowValues {
+                    values,
+                    kind: Kind::Topic,
+                })
+            } else {
+                patterns.substitute(&DenyValues { values })
+            }
+        };
+        let inverted = rules.inverted.iter().map(|one| InvertedPatterns {
+            allow: one.allow,
+            included: substitute(&one.included, one.allow),
+            excluded: substitute(&one.excluded, !one.allow),
+        });
         ReceiveRules {
-            deny: rules.deny.substitute(&DenyValues { values }),
-            allow: rules.allow.substitute(&AllowValues {
-                values,
-                kind: Kind::Topic,
-            }),
+            deny: substitute(&rules.deny, false),
+            allow: substitute(&rules.allow, true),
+            inverted: inverted.collect(),
         }
     }
 }
@@ -42,6 +64,13 @@ impl From<ReceiveRules> for Compiled {
             for pattern in receive.allow {
                 rules.allow.push(pattern);
             }
+            rules
+                .inverted
+                .extend(receive.inverted.into_iter().map(|one| Inverted {
+                    allow: one.allow,
+                    included: one.included.into_iter().collect(),
+                    excluded: one.excluded.into_iter().collect(),
+                }));
         }
         Self {
             rules: Arc::new(RuleSet {

@@ -1,10 +1,14 @@
+mod aws;
 mod identity;
 
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    policy::{document::Statement, pattern::Token},
+    policy::{
+        document::Statement,
+        pattern::{Token, tokens},
+    },
     topic::Limits,
 };
 

@@ -57,8 +57,16 @@ const STATEMENTS: &[(&str, &str)] = &[
         "NotAction is not supported",
     ),
     (
-        r#"{"Effect":"Allow","Action":"*","NotResource":"*"}"#,
-        "NotResource is not supported",
+        r#"{"Effect":"Allow","Action":"*","Resource":"*","NotResource":"*"}"#,
+        "Resource together with NotResource is not supported",
+    ),
+    (
+        r#"{"Effect":"Allow","Action":"iot:Publish","NotResource":"topic/secret/#"}"#,
+        "NotResource topic/secret/#: a topic cannot contain",
+    ),
+    (
+        r#"{"Effect":"Deny","Action":"iot:Publish","NotResource":"topic/*"}"#,
+        "NotResource excludes all",
     ),
     (
         r#"{"Effect":"Allow","Action":[1],"Resource":"*"}"#,
@@ -158,8 +166,8 @@ const INEFFECTIVE_DENIES: &[(&str, &str, &str)] = &[
         "Resource topicfilter/a",
     ),
     (
-        r#""iot:Subscribe""#,
-        r#""topicfilter/$share/g/a""#,
+        r#""iot:Receive""#,
+        r#""topic/$share/g/a""#,
         "remove `$share/GROUP/`",
     ),
     (

@@ -356,7 +356,7 @@ fn receive_rules_keep_their_bytes() {
     let bytes = codec::encode(0, &policy.compile(&context).receive_rules());
     assert_eq!(
         bytes.expect("encodes"),
-        [0, 0, 1, 5, 0, 1, b'c', 2, 3, 4, 1]
+        [0, 0, 1, 5, 0, 1, b'c', 2, 3, 4, 1, 0]
     );
 }
 

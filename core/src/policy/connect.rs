@@ -1,0 +1,109 @@
+//! Predicts whether a policy lets a certificate connect, without knowing its client ID.
+
+use std::sync::Arc;
+
+use super::{
+    action::{Action, Kind},
+    compiled::Policy,
+    document::Statement,
+    pattern::{NoValues, Pattern, Token, residuals_after, tokens},
+    variables::{CLIENT_ID, Context, THING_NAME, Variable},
+};
+use crate::ids::{ClientId, DeviceId};
+
+/// Replaces wildcards and unknown values in the client IDs that are tried.
+const FILLER: char = '_';
+
+impl Policy {
+    /// Tries the thing's name, and one client ID for each pattern. Values that are known only at a connect count in the
+    /// client's favor.
+    pub fn can_connect(&self, thing: Option<&DeviceId>) -> bool {
+        let statements = || {
+            self.statements()
+                .iter()
+                .filter(|one| one.actions.contains(&Action::Connect))
+        };
+        let examples = statements()
+            .flat_map(|one| one.resources.iter().chain(&one.excluded))
+            .flat_map(|resource| client_patterns(resource))
+            .filter_map(|pattern| example(&pattern, thing));
+        let absent: Vec<_> = self
+            .variable_names()
+            .iter()
+            .filter(|name| {
+                thing.is_none() && Variable::parse(name).is_some_and(Variable::is_in_record)
+            })
+            .map(|name| (Arc::clone(name), Vec::new()))
+            .collect();
+
+        examples
+            .chain(thing.cloned().map(ClientId::from))
+            .any(|client| {
+                let context = Context {
+                    thing: thing.cloned(),
+                    resolved: absent.clone(),
+                    ..Context::new(client)
+                };
+                let has_effect = |allow: bool| {
+                    statements().any(|one| one.allow == allow && applies(one, &context))
+                };
+                has_effect(true) && !has_effect(false)
+            })
+    }
+}
+
+fn client_patterns(resource: &str) -> Vec<Vec<Token>> {
+    let tokens = tokens(resource).unwrap_or_default();
+    residuals_after(&tokens, Kind::Client.prefix())
+        .into_iter()
+        .map(<[Token]>::to_vec)
+        .collect()
+}
+
+fn example(pattern: &[Token], thing: Option<&DeviceId>) -> Option<ClientId> {
+    let mut id = String::new();
+    for token in pattern {
+        match token {
+            Token::Character(character) => id.push(*character),
+            Token::Variable(name) if **name == *THING_NAME => id.push_str(thing?.as_str()),
+            Token::Any | Token::One | Token::Variable(_) => id.push(FILLER),
+        }
+    }
+    ClientId::parse(&id).ok()
+}
+
+fn applies(statement: &Statement, context: &Context) -> bool {
+    let holds = statement.condition.as_ref().is_none_or(|condition| {
+        // The examples do not come from conditions, so another ID could give another result.
+        if condition.variables().any(|name| **name == *CLIENT_ID) {
+            return statement.allow;
+        }
+        condition.holds(context, true).unwrap_or(statement.allow)
+    });
+    let any_matches = |resources: &[Box<str>], grants: bool| {
+        resources
+            .iter()
+            .flat_map(|resource| client_patterns(resource))
+            .any(|pattern| matches(&pattern, context, grants))
+    };
+    holds
+        && any_matches(&statement.resources, statement.allow)
+        && !any_matches(&statement.excluded, !statement.allow)
+}
+
+/// `grants` is set if a match gives the client more access.
+fn matches(pattern: &[Token], context: &Context, grants: bool) -> bool {
+    let mut filled = Vec::new();
+    for token in pattern {
+        let Some(name) = token.variable() else {
+            filled.push(token.clone());
+            continue;
+        };
+        match (context.values(name).as_deref(), grants) {
+            (Some([value, ..]), _) => filled.extend(value.chars().map(Token::Character)),
+            (None, true) | (Some([]), false) => filled.push(Token::Any),
+            (None, false) | (Some([]), true) => return false,
+        }
+    }
+    Pattern::new(&filled, |_| u16::MAX).matches(context.client.as_str(), &NoValues)
+}

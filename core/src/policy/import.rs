@@ -1,0 +1,202 @@
+//! Converts a policy from AWS, which accepts entries that match nothing, into one that the parser accepts.
+
+use serde_json::{Map, Value};
+
+use super::{
+    compiled::Policy,
+    document::{self, PolicyError, PolicyLocation, Subject, VERSION},
+    resource,
+};
+use crate::json::{self, Json, JsonLimits};
+
+const DOMAIN_NAME: &str = "iot:DomainName";
+
+#[derive(Clone, Debug)]
+pub struct ImportedPolicy {
+    /// Compact JSON.
+    pub document: String,
+    pub policy: Policy,
+    /// One for each removed part, with its location in the original document.
+    pub warnings: Vec<String>,
+}
+
+/// Removes the parts of an AWS policy that have no effect. Fails if an unsupported part could have one.
+pub fn import(text: &str) -> Result<ImportedPolicy, PolicyError> {
+    let mut document = Value::from(read(text)?);
+    let mut warnings = Vec::new();
+
+    // The earlier version, which is the default, only lacks variables.
+    if let Some(fields) = document.as_object_mut()
+        && fields
+            .get("Version")
+            .is_none_or(|version| version == "2008-10-17")
+        && !text.contains("${")
+    {
+        fields.insert("Version".to_owned(), VERSION.into());
+    }
+
+    if let Some(statements) = document.get_mut("Statement") {
+        let mut kept = Vec::new();
+        for (index, mut statement) in entries(statements).into_iter().enumerate() {
+            let place = PolicyLocation::Statement(index + 1);
+            if remove_domain_condition(&mut statement, place, &mut warnings)
+                && remove_ineffective(&mut statement, place, &mut warnings)?
+            {
+                kept.push(statement);
+            }
+        }
+        if !warnings.is_empty() {
+            *statements = kept.into();
+        }
+    }
+
+    let document = document.to_string();
+    let policy = Policy::parse(&document)?;
+    Ok(ImportedPolicy {
+        document,
+        policy,
+        warnings,
+    })
+}
+
+fn read(text: &str) -> Result<Json, PolicyError> {
+    json::read(text.as_bytes(), &JsonLimits::default()).map_err(PolicyError::Json)
+}
+
+fn entries(value: &Value) -> Vec<Value> {
+    value
+        .as_array()
+        .cloned()
+        .unwrap_or_else(|| vec![value.clone()])
+}
+
+/// The client chooses the domain name, so the result has the permissions of a client that chooses the permitted one.
+/// Returns whether the statement remains.
+fn remove_domain_condition(
+    statement: &mut Value,
+    place: PolicyLocation,
+    warnings: &mut Vec<String>,
+) -> bool {
+    let is_deny = statement
+        .get("Effect")
+        .is_some_and(|effect| effect == "Deny");
+    let Some(operators) = statement
+        .get_mut("Condition")
+        .and_then(Value::as_object_mut)
+    else {
+        return true;
+    };
+    let mut is_changed = false;
+    for keys in operators.values_mut().filter_map(Value::as_object_mut) {
+        is_changed |= keys.remove(DOMAIN_NAME).is_some();
+    }
+    if !is_changed {
+        return true;
+    }
+
+    operators.retain(|_, keys| !keys.as_object().is_some_and(Map::is_empty));
+    let removed = if is_deny { "Deny" } else { "condition" };
+    warnings.push(format!("{place}: the {removed} on {DOMAIN_NAME} is removed, so the client can use any host name of Umbel"));
+    !is_deny
+}
+
+/// Returns whether the statement remains. Each round removes an entry or returns.
+fn remove_ineffective(
+    statement: &mut Value,
+    place: PolicyLocation,
+    warnings: &mut Vec<String>,
+) -> Result<bool, PolicyError> {
+    while let Err(error) =
+        document::statement(&read(&statement.to_string())?, place, Subject::Device)
+    {
+        let (PolicyError::Value { element, value, .. }, Some(fields)) =
+            (&error, statement.as_object_mut())
+        else {
+            return Err(error);
+        };
+        let mut remaining = fields.get(*element).map(entries).unwrap_or_default();
+        let position = remaining
+            .iter()
+            .position(|entry| entry.as_str() == Some(value.as_str()));
+        let Some(position) = position.filter(|_| is_ineffective(element, value)) else {
+            return Err(error);
+        };
+
+        warnings.push(format!("{error} (removed, because it has no effect)"));
+        remaining.remove(position);
+        if !remaining.is_empty() {
+            fields.insert((*element).to_owned(), remaining.into());
+        } else if *element == "NotResource" {
+            fields.remove(*element);
+            fields.insert("Resource".to_owned(), "*".into());
+        } else {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Whether an entry that the parser rejects certainly matches nothing. AWS may know a variable that Umbel lacks, and a
+/// wildcard may replace the missing fields of an ARN.
+fn is_ineffective(element: &str, entry: &str) -> bool {
+    let head = entry.split('/').next().unwrap_or_default();
+    let is_uncertain = entry.contains("${") || head.contains('*') && head.matches(':').count() < 5;
+    match element {
+        "Action" => true,
+        "Resource" | "NotResource" => {
+            !is_uncertain || resource::read(entry, Subject::Device).is_ok()
+        },
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn policy_text(statements: &Value) -> String {
+        json!({"Version": VERSION, "Statement": statements}).to_string()
+    }
+
+    #[test]
+    fn only_the_ineffective_parts_are_removed() {
+        let domain = json!({"StringEquals": {"iot:DomainName": "iot.example.com"}});
+        let source = policy_text(&json!([
+            {"Effect": "Allow", "Action": "iot:Subscribe", "Resource": "topic/a"},
+            {"Effect": "Deny", "Action": ["iot:Publish", "iot:Subscribe"], "Resource": ["topic/a", "topic/${iot:ClientId}/#"]},
+            {"Effect": "Allow", "Action": "iot:Receive", "NotResource": "topic/b/#"},
+            {"Effect": "Allow", "Action": "iot:Connect", "Resource": "*", "Condition": domain},
+            {"Effect": "Deny", "Action": "iot:Connect", "Resource": "*", "Condition": domain},
+        ]));
+        assert!(Policy::parse(&source).is_err());
+
+        let imported = import(&source).unwrap();
+        let stored: Value = serde_json::from_str(&imported.document).unwrap();
+        assert_eq!(
+            stored["Statement"],
+            json!([
+                {"Effect": "Deny", "Action": ["iot:Publish"], "Resource": ["topic/a"]},
+                {"Effect": "Allow", "Action": "iot:Receive", "Resource": "*"},
+                {"Effect": "Allow", "Action": "iot:Connect", "Resource": "*", "Condition": {}},
+            ])
+        );
+        assert_eq!(imported.warnings.len(), 6, "{:?}", imported.warnings);
+        assert!(imported.warnings[3].starts_with("statement 3: NotResource"));
+        assert!(imported.policy.can_connect(None));
+    }
+
+    #[test]
+    fn a_part_that_could_have_an_effect_is_an_error() {
+        for statement in [
+            json!({"Effect": "Deny", "Action": "iot:Publish", "Resource": "topic/${iot:Unknown}"}),
+            json!({"Effect": "Deny", "Action": "iot:Publish", "Resource": "arn:aws:iot:*:topic/a"}),
+            json!({"Effect": "Deny", "NotAction": "iot:Publish", "Resource": "*"}),
+            json!({"Effect": "deny", "Action": "*", "Resource": "*"}),
+            json!({"Effect": "Deny", "Action": [7], "Resource": "*"}),
+        ] {
+            assert!(import(&policy_text(&statement)).is_err(), "{statement}");
+        }
+    }
+}
