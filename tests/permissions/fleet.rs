@@ -30,6 +30,9 @@ requests_per_minute = 1000000
 [aws]
 bind = "127.0.0.1:0"
 
+[policy]
+inline = "Policy_*"
+
 [monitoring]
 bind = "127.0.0.1:0"
 

@@ -58,6 +58,57 @@ fn a_site_operator_grants_only_policies_that_stay_within_the_device() {
 }
 
 #[test]
+fn a_policy_per_device_applies_without_entering_the_catalog() {
+    let fleet = Fleet::start();
+    let hq = fleet.hq_operator();
+    let admin = fleet.token("all", "admin", None);
+    let certificate = fleet.enroll(&hq, "hq-door").unwrap();
+    let change = |token, method, path: &str, body: &Value| {
+        let path = format!("certificates/{}/{path}", certificate.id);
+        fleet.request_as(token, method, &path, body).status
+    };
+    let aws = |request, body: &Value| fleet.aws(&admin, request, &[], body);
+    let allow = policy("Allow", "*");
+    let deny = policy("Deny", "*");
+
+    assert_eq!(change(&hq, "PUT", "inline-policies/a", &allow), 403);
+    for (document, can_read) in [(&allow, true), (&deny, false)] {
+        assert_eq!(change(&admin, "PUT", "inline-policies/a", document), 200);
+        assert_eq!(fleet.can_read_shadow(&certificate, "plant-door"), can_read);
+    }
+    assert_eq!(change(&hq, "DELETE", "policies/a", &Value::Null), 403);
+    assert_eq!(change(&admin, "DELETE", "policies/a", &Value::Null), 200);
+    let catalog = || fleet.admin_request("GET", "policies", &Value::Null)["items"].take();
+    let before = catalog();
+
+    // Just-in-time registration, with a retry.
+    let create = json!({"policyDocument": allow.to_string()});
+    assert_eq!(aws(("POST", "/policies/Policy_1"), &create).status, 200);
+    let target = json!({"target": format!("arn:aws:iot:r:1:cert/{}", certificate.id)});
+    for (method, can_read) in [("PUT", true), ("PUT", true), ("POST", false)] {
+        assert_eq!(
+            aws((method, "/target-policies/Policy_1"), &target).status,
+            200
+        );
+        assert_eq!(fleet.can_read_shadow(&certificate, "plant-door"), can_read);
+    }
+
+    let template = json!({"Parameters": {"Document": {"Type": "String"}}, "Resources": {
+        "thing": {"Type": "AWS::IoT::Thing", "Properties": {"ThingName": "hq-door"}},
+        "certificate": {"Type": "AWS::IoT::Certificate", "Properties": {"CertificateId": certificate.id}},
+        "policy": {"Type": "AWS::IoT::Policy", "Properties": {"PolicyDocument": {"Ref": "Document"}}},
+    }});
+    let body = json!({"templateBody": template.to_string(), "parameters": {"Document": allow.to_string()}});
+    assert_eq!(aws(("POST", "/things"), &body).status, 200);
+    eventually("the template's policy applies", || {
+        fleet
+            .can_read_shadow(&certificate, "plant-door")
+            .then_some(())
+    });
+    assert_eq!(catalog(), before);
+}
+
+#[test]
 fn a_refused_registration_leaves_no_policy_certificate_or_device() {
     let fleet = Fleet::start();
     let (hq, operator) = (fleet.hq_operator(), fleet.token("all", "operator", None));

@@ -90,6 +90,7 @@ pub(super) fn identity(config: &Config) -> IdentitySettings {
         admission: admission(config),
         device_policy: config.policies.device.clone(),
         app_policy: config.policies.app.clone(),
+        inline_policies: config.policies.inline.clone(),
         users: config.users.clone(),
     }
 }

@@ -23,6 +23,7 @@ pub(super) fn resolve(raw: &raw::Policy) -> Result<Policies, ConfigError> {
     Ok(Policies {
         device: own("policy.device", &raw.device, Subject::Device)?,
         app: own("policy.app", &raw.app, Subject::App)?,
+        inline: raw.inline.clone(),
     })
 }
 

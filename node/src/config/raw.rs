@@ -399,6 +399,8 @@ section!(
         device: Option<PathBuf> = None,
         /// Policy file for apps.
         app: Option<PathBuf> = None,
+        /// Name pattern, such as `Policy_*`, of the policies that `AttachPolicy` of the AWS API moves from the catalog into the certificate.
+        inline: Option<String> = None,
     }
 );
 

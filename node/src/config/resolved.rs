@@ -198,6 +198,7 @@ pub struct Policies {
     pub device: Option<Policy>,
     /// Apps with a password.
     pub app: Option<Policy>,
+    pub inline: Option<String>,
 }
 
 /// See `[log]`.

@@ -95,3 +95,67 @@ fn changed_records_reach_the_connections_of_a_node_that_was_paused() {
         assert_eq!(paused.wait_for_close(), Some(0x87));
     }
 }
+
+#[test]
+#[ignore = "slow: three nodes"]
+fn a_changed_inline_policy_reaches_the_connections_of_all_nodes() {
+    let cluster = Cluster::with(ClusterOptions {
+        has_certificates: true,
+        more: "[[listener]]\nname = 'registered'\nkind = 'tls'\nbind = '127.0.0.1:0'\nidentity = 'registered-certificate'",
+        ..ClusterOptions::default()
+    });
+    let folder = cluster.issue("unused");
+    let file = folder.join("inline");
+    let ca = Signer::create("foreign", now()).unwrap();
+    let (certificate, key) = ca.issue_unnamed(DAY, now()).unwrap();
+    std::fs::write(&file, format!("{}{key}", certificate.pem)).unwrap();
+    call(
+        &cluster,
+        "POST",
+        "certificates",
+        &json!({"pem": certificate.pem, "origin": "registered"}),
+    );
+    let base = format!(
+        "certificates/{}",
+        umbel_pki::certificate_id(&certificate.der)
+    );
+    let allow = |resource: &str| {
+        call(
+            &cluster,
+            "PUT",
+            &format!("{base}/inline-policies/own"),
+            &policy("Allow", &[resource]),
+        );
+    };
+    let connect = |node: usize| {
+        let mut session = Session::new(&format!("app.{node}")).with_certificate(
+            &folder.join("ca.pem"),
+            &file,
+            &file,
+        );
+        eventually("the client connects", || {
+            session
+                .try_open(cluster.node(node).listener_address("registered"))
+                .filter(|code| *code == 0)
+        });
+        session
+    };
+
+    allow("*");
+    let mut sessions = [0, 1, 2].map(connect);
+    cluster.node(2).pause();
+    allow("client/app.1");
+    cluster.node(2).resume();
+    for node in [0, 2] {
+        assert_eq!(sessions[node].wait_for_close(), Some(0x87));
+    }
+
+    let mut remaining = connect(1);
+    call(
+        &cluster,
+        "DELETE",
+        &format!("{base}/policies/own"),
+        &Value::Null,
+    );
+    assert_eq!(remaining.wait_for_close(), Some(0x87));
+}

@@ -10,7 +10,7 @@ use super::Change;
 
 /// Describes the change for the audit log.
 pub(crate) fn policy_change((before, after): &PolicyUpdate) -> Change {
-    if before.policies == after.policies {
+    if before.grants_same_access(after) {
         return Change::Nothing;
     }
     let names = |one: &Certificate| {
@@ -19,7 +19,15 @@ pub(crate) fn policy_change((before, after): &PolicyUpdate) -> Change {
         ("policies".into(), Json::Array(names.collect()))
     };
     let certificate = Json::Text(after.id.to_string().into());
-    let known = JsonObject::from_iter([names(before)]);
-    let now = JsonObject::from_iter([names(after), ("certificate".into(), certificate)]);
+    let mut known = JsonObject::from_iter([names(before)]);
+    let mut now = JsonObject::from_iter([names(after), ("certificate".into(), certificate)]);
+    if before.inline_policies != after.inline_policies {
+        for (fields, record) in [(&mut known, before), (&mut now, after)] {
+            let documents = record.inline_policies.iter();
+            let documents =
+                documents.map(|(name, text)| (name.as_str().into(), Json::Text((&**text).into())));
+            fields.insert("inline_policies", Json::Object(documents.collect()));
+        }
+    }
     Change::replaced(Some(&known), &now)
 }

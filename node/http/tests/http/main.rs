@@ -20,6 +20,7 @@ mod api_devices;
 mod api_events;
 mod api_groups;
 mod api_heartbeats;
+mod api_inline_policies;
 mod api_shadow_history;
 mod api_shadows;
 mod aws;

@@ -61,6 +61,7 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/certificates/{id}",
             "/api/v1/certificates/{id}/activate",
             "/api/v1/certificates/{id}/deactivate",
+            "/api/v1/certificates/{id}/inline-policies/{policy}",
             "/api/v1/certificates/{id}/policies/{policy}",
             "/api/v1/certificates/{id}/revoke",
             "/api/v1/changes",

@@ -91,8 +91,24 @@ impl<'a> Grantor<'a> {
         }
         let current = self.services.devices.get(id).await?;
         let attributes = current.as_ref().map(|one| one.record.attributes.clone());
-        let (device, policies) = ((id, current.as_ref()), &certificate.policies);
-        Ok(self.check_certificate(device, &attributes.unwrap_or_default(), policies)?)
+        self.check_inline_policies(certificate, id)?;
+        let policies = certificate.catalog_policies();
+        Ok(self.check_certificate(
+            (id, current.as_ref()),
+            &attributes.unwrap_or_default(),
+            &policies,
+        )?)
+    }
+
+    /// Checks that a device may get the inline policies that a certificate has.
+    pub fn check_inline_policies(
+        self,
+        certificate: &Certificate,
+        id: &DeviceId,
+    ) -> Result<(), EscalationError> {
+        let holder = Holder::Device(Some(id.as_str()));
+        let mut documents = certificate.inline_policies.values();
+        documents.try_for_each(|document| self.check(Grant::Inline(document, holder)))
     }
 
     /// Checks that a policy may be attached to a certificate.
@@ -101,6 +117,38 @@ impl<'a> Grantor<'a> {
         certificate: &Certificate,
         policy: &Name,
     ) -> Result<(), EscalationError> {
+        if certificate.inline_policies.contains_key(policy) {
+            self.check_detachment(certificate, policy)?;
+        }
+        self.check(Grant::Attach(policy, self.check_holder(certificate)?))
+    }
+
+    /// Checks an inline policy, which replaces any attached policy of its name.
+    pub fn check_inline_attachment(
+        self,
+        certificate: &Certificate,
+        policy: &Name,
+        document: &str,
+    ) -> Result<(), EscalationError> {
+        if certificate.policies.contains(policy) {
+            self.check_detachment(certificate, policy)?;
+        }
+        self.check(Grant::Inline(document, self.check_holder(certificate)?))
+    }
+
+    pub fn check_detachment(
+        self,
+        certificate: &Certificate,
+        policy: &Name,
+    ) -> Result<(), EscalationError> {
+        self.check(match certificate.inline_policies.get(policy) {
+            Some(document) => Grant::DetachInline(document),
+            None => Grant::Detach(policy),
+        })
+    }
+
+    /// Returns the client that gets the certificate's policies, if the caller may change them.
+    fn check_holder(self, certificate: &Certificate) -> Result<Holder<'_>, EscalationError> {
         if certificate.has_many_devices() {
             self.check_many_devices(certificate)?;
         }
@@ -109,7 +157,7 @@ impl<'a> Grantor<'a> {
         } else {
             Holder::Device(certificate.device.as_ref().map(DeviceId::as_str))
         };
-        self.check(Grant::Attach(policy, holder))
+        Ok(holder)
     }
 
     /// Checks a change of a certificate that can connect as several devices.

@@ -195,16 +195,15 @@ impl CertificateIssuer {
         let signer = std::slice::from_ref(&issued.issuer);
         let row = parse_certificate_record(&issued.certificate.der, signer)
             .map_err(IssuanceError::Failed)?;
+        // A renewed certificate inherits its predecessor's permissions.
+        let inherited = replaced.unwrap_or_else(|| row.clone());
         let row = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: order.door.to_owned(),
             replaces: retired.map(certificate_id),
-            client_ids: replaced
-                .as_ref()
-                .map(|old| old.client_ids)
-                .unwrap_or_default(),
-            // A renewed certificate inherits its predecessor's policies.
-            policies: replaced.map_or_else(Vec::new, |replaced| replaced.policies),
+            client_ids: inherited.client_ids,
+            policies: inherited.policies,
+            inline_policies: inherited.inline_policies,
             ..row
         };
         self.put_record(row, CertificatePrecondition::Anything)

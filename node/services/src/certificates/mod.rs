@@ -12,6 +12,7 @@ mod ca_registration;
 mod ca_selection;
 mod crl;
 mod first_use;
+pub mod inline_policies;
 mod issuance;
 mod issuer;
 mod key_generator;

@@ -15,13 +15,13 @@ use tokio::time::sleep;
 use umbel_actors::CertificateError;
 use umbel_core::{
     catalog::{Change, ChangeError, Conditions, Kind, RevisionMatch, Verb},
-    certificates::{Certificate, CertificateConflict, CertificateId, Filter},
+    certificates::{Certificate, CertificateConflict, CertificateId, Filter, InlinePolicies},
     ids::{DeviceId, Name},
-    policy::{DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY, PolicyOperation, Versions},
-    provisioning::TemplatePolicy,
+    policy::{DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY, Policy, PolicyOperation, Versions},
+    provisioning::{ResolvedTemplate, TemplatePolicy},
 };
 
-use super::records::Refused;
+use super::{inline_policies, records::Refused};
 use crate::{Services, catalog};
 
 /// Maximum attempts under concurrent modification.
@@ -38,7 +38,7 @@ const TEMPLATE_AUTHOR_PREFIX: &str = "template:";
 /// A certificate record before and after a change of its policies.
 pub type PolicyUpdate = (Certificate, Certificate);
 
-/// Attaches a policy to a certificate. Idempotent.
+/// Attaches a catalog policy to a certificate. It replaces an inline policy of its name. Idempotent.
 pub async fn attach(
     services: &Services,
     id: CertificateId,
@@ -46,12 +46,9 @@ pub async fn attach(
     by: &str,
 ) -> Result<PolicyUpdate, Refused> {
     mark_attached(services, policy, by).await?;
-    let keeps_placeholder = is_deny_only(services, policy);
-    let with = |policies: &mut Vec<Name>| {
-        policies.retain(|one| keeps_placeholder || one.as_str() != NO_PERMISSIONS_POLICY);
-        if !policies.contains(policy) {
-            policies.push(policy.clone());
-        }
+    let with = |record: &mut Certificate| {
+        record.inline_policies.remove(policy);
+        add_name(services, record, policy);
     };
     let changed = change(services, id, with).await?;
     match mark_attached(services, policy, by).await {
@@ -82,11 +79,16 @@ pub async fn detach_without_default(
     if names_device && certificate.policies.contains(policy) {
         ensure_placeholder(services, by).await?;
     }
-    change(services, certificate.id, |policies| {
-        let was_attached = policies.contains(policy);
-        policies.retain(|one| one != policy);
-        if was_attached && policies.iter().all(|one| is_deny_only(services, one)) {
-            policies.push(placeholder.clone());
+    change(services, certificate.id, |record| {
+        let was_attached = record.policies.contains(policy);
+        record.policies.retain(|one| one != policy);
+        if was_attached
+            && record
+                .policies
+                .iter()
+                .all(|one| is_deny_only(services, record, one))
+        {
+            record.policies.push(placeholder.clone());
         }
     })
     .await
@@ -96,10 +98,28 @@ pub async fn detach_without_default(
 pub fn may_restore_default(services: &Services, certificate: &Certificate, policy: &Name) -> bool {
     policy.as_str() == NO_PERMISSIONS_POLICY
         || !certificate.is_aws_style()
-            && (policy.as_str() == DEFAULT_DEVICE_POLICY || is_deny_only(services, policy))
+            && (policy.as_str() == DEFAULT_DEVICE_POLICY
+                || is_deny_only(services, certificate, policy))
 }
 
-fn is_deny_only(services: &Services, policy: &Name) -> bool {
+/// Adds a name to the policies of a record. A policy that allows something replaces the placeholder.
+pub(super) fn add_name(services: &Services, record: &mut Certificate, policy: &Name) {
+    if !is_deny_only(services, record, policy) {
+        record
+            .policies
+            .retain(|one| one.as_str() != NO_PERMISSIONS_POLICY);
+    }
+    if !record.policies.contains(policy) {
+        record.policies.push(policy.clone());
+    }
+}
+
+fn is_deny_only(services: &Services, certificate: &Certificate, policy: &Name) -> bool {
+    if let Some(document) = certificate.inline_policies.get(policy) {
+        return Policy::parse(document)
+            .as_ref()
+            .is_ok_and(Policy::is_deny_only);
+    }
     services
         .catalog
         .read(|catalog| catalog.is_deny_only(policy))
@@ -124,16 +144,16 @@ pub async fn detach(
     id: CertificateId,
     policy: &Name,
 ) -> Result<PolicyUpdate, Refused> {
-    change(services, id, |policies| {
-        policies.retain(|one| one != policy);
+    change(services, id, |record| {
+        record.policies.retain(|one| one != policy);
     })
     .await
 }
 
-async fn change(
+pub(super) async fn change(
     services: &Services,
     id: CertificateId,
-    how: impl Fn(&mut Vec<Name>),
+    how: impl Fn(&mut Certificate),
 ) -> Result<PolicyUpdate, Refused> {
     let certificates = &services.certificates;
     let mut attempts = 0;
@@ -142,13 +162,14 @@ async fn change(
             let why = format!("the certificate {id} is unknown");
             return Err(Refused::NotFound(why));
         };
-        let mut policies = known.policies.clone();
-        how(&mut policies);
-        if policies == known.policies {
-            return Ok((known.clone(), known));
+        let mut wanted = known.clone();
+        how(&mut wanted);
+        if wanted == known {
+            return Ok((known, wanted));
         }
         attempts += 1;
-        match certificates.govern(known.clone(), policies).await {
+        let policies = wanted.policies.clone();
+        match certificates.govern(wanted, policies).await {
             Err(Refused::Certificate(CertificateError::Conflict(
                 CertificateConflict::Revision { .. },
             ))) if attempts < ATTEMPTS => {},
@@ -263,7 +284,7 @@ async fn prepare_deletion(
     Ok(Ok(unchanged(revision)))
 }
 
-/// Scans all certificates for one that has the policy. A certificate with a deleted policy counts as a holder of the
+/// Scans all certificates for one that has the policy. A certificate with a deleted or inline policy counts as a holder of the
 /// placeholder, without which nodes could stop reading its attachments.
 pub async fn find_holder(
     services: &Services,
@@ -290,7 +311,10 @@ pub async fn find_holder(
         let found = page
             .certificates
             .iter()
-            .find(|one| one.policies.iter().any(is_held))
+            .find(|one| {
+                is_placeholder && !one.inline_policies.is_empty()
+                    || one.catalog_policies().iter().any(is_held)
+            })
             .map(|one| one.id);
         if found.is_some() || page.next.is_none() {
             return Ok(found);
@@ -299,20 +323,28 @@ pub async fn find_holder(
     }
 }
 
-/// Prepares a template's policies for attachment and returns their names. An inline document
-/// becomes a catalog policy named by its hash, so devices with identical documents share it.
+/// Prepares a template's policies for attachment and returns their names. A document is named by its hash.
+/// Devices share a constant one through the catalog, while that has room. The others are added to `inline`.
 pub async fn ensure_template_policies(
     services: &Services,
-    rights: impl IntoIterator<Item = TemplatePolicy>,
+    resolved: &ResolvedTemplate,
+    inline: &mut InlinePolicies,
     template: &str,
 ) -> Result<Vec<Name>, catalog::Refused> {
     let by = &format!("{TEMPLATE_AUTHOR_PREFIX}{template}");
     let mut names = Vec::new();
-    for one in rights {
+    for one in &resolved.policies {
         names.push(match one {
-            TemplatePolicy::Named(name) => name,
+            TemplatePolicy::Named(name) => name.clone(),
             TemplatePolicy::Document(document) => {
-                ensure_inline_policy(services, document, by).await?
+                Box::pin(store_document(
+                    services,
+                    document,
+                    resolved.has_computed_document,
+                    inline,
+                    by,
+                ))
+                .await?
             },
         });
     }
@@ -322,7 +354,7 @@ pub async fn ensure_template_policies(
         let is_ready =
             || versions(services, name).is_some_and(|(_, versions)| versions.is_attachable());
         // The default device policy applies even if it is not in the catalog.
-        if name.as_str() != DEFAULT_DEVICE_POLICY && !is_ready() {
+        if name.as_str() != DEFAULT_DEVICE_POLICY && !inline.contains_key(name) && !is_ready() {
             mark_attached(services, name, by).await?;
         }
     }
@@ -341,35 +373,55 @@ pub fn names(rights: &[TemplatePolicy]) -> Vec<Name> {
     names
 }
 
-fn hash(document: &str) -> String {
+pub(super) fn hash(document: &str) -> String {
     hex::encode(digest(&SHA256, document.as_bytes()))
 }
 
-async fn ensure_inline_policy(
+async fn store_document(
     services: &Services,
-    document: String,
+    document: &str,
+    is_computed: bool,
+    inline: &mut InlinePolicies,
     by: &str,
 ) -> Result<Name, catalog::Refused> {
-    let name = Name::parse(&hash(&document));
+    let name = Name::parse(&hash(document));
     let name = name.map_err(|error| catalog::Refused::Internal(error.to_string()))?;
-    if versions(services, &name).is_none() {
-        let mut written = 0;
-        services.catalog.read(|catalog| {
-            let all = catalog.list(Kind::Policy, None);
-            written = all
-                .filter(|(_, policy)| policy.changed_by.starts_with(TEMPLATE_AUTHOR_PREFIX))
-                .count();
-        });
-        if written >= GENERATED_POLICIES_MAX {
-            let what = "policies that templates wrote for devices".into();
-            return Err(ChangeError::Full { what, max: written }.into());
-        }
-        let make = (Verb::Create(document), Conditions::default());
-        match revise(services, &name, make, by).await {
-            // Another device created it first.
-            Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
-            Err(refused) => return Err(refused),
+    if versions(services, &name).is_some() {
+        return Ok(name);
+    }
+
+    let may_be_inline = inline_policies::accepts(services, inline, &name, document);
+    if !(is_computed && may_be_inline) {
+        match create_generated(services, &name, document, by).await {
+            Err(catalog::Refused::Rejected(ChangeError::Full { .. })) if may_be_inline => {},
+            created => return created.map(|()| name),
         }
     }
+    inline_policies::enable(services, by).await?;
+    inline.insert(name.clone(), document.into());
     Ok(name)
+}
+
+async fn create_generated(
+    services: &Services,
+    name: &Name,
+    document: &str,
+    by: &str,
+) -> Result<(), catalog::Refused> {
+    let written = services.catalog.read(|catalog| {
+        let all = catalog.list(Kind::Policy, None);
+        all.filter(|(_, policy)| policy.changed_by.starts_with(TEMPLATE_AUTHOR_PREFIX))
+            .count()
+    });
+    if written >= GENERATED_POLICIES_MAX {
+        let what = "policies that templates wrote for devices".into();
+        return Err(ChangeError::Full { what, max: written }.into());
+    }
+
+    let create = (Verb::Create(document.to_owned()), Conditions::default());
+    match revise(services, name, create, by).await {
+        // Another device created it first.
+        Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => Ok(()),
+        Err(refused) => Err(refused),
+    }
 }

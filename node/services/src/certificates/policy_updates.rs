@@ -1,6 +1,6 @@
 //! Broadcasts changes of a certificate's policies, so that open connections are reauthorized.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -41,10 +41,8 @@ impl ClusterService {
 
     /// Notifies all nodes, including this one. On return, the reachable nodes have reauthorized.
     pub(crate) async fn broadcast_attachment(&self, attachment: Attachment) {
-        let request = ApplyPolicies(Box::new(attachment.clone()));
-        let replies = self.call_peers(request.clone(), REAUTHORIZE_TIMEOUT);
-        let (replies, ()) = tokio::join!(replies, self.apply_attachment(attachment));
-        let left = replies.missing;
+        let remote = self.send_attachment(self.peer_ids(), &attachment);
+        let (left, ()) = tokio::join!(remote, self.apply_attachment(attachment.clone()));
         if left.is_empty() {
             return;
         }
@@ -54,18 +52,32 @@ impl ClusterService {
         };
         let this = self.clone();
         drop(tokio::spawn(async move {
-            this.retry_broadcast(left, &request).await;
+            this.retry_broadcast(left, &attachment).await;
             drop(turn);
         }));
     }
 
-    async fn retry_broadcast(&self, mut left: Vec<NodeId>, request: &ApplyPolicies) {
+    /// Returns the nodes that did not confirm.
+    async fn send_attachment(&self, nodes: Vec<NodeId>, attachment: &Attachment) -> Vec<NodeId> {
+        let request = ApplyPolicies(Box::new(attachment.clone()));
+        if attachment.documents.is_empty() {
+            return self
+                .call_nodes(nodes, request, REAUTHORIZE_TIMEOUT)
+                .await
+                .missing;
+        }
+        let request = ApplyInlinePolicies(request.0, attachment.documents.clone());
+        self.call_nodes(nodes, request, REAUTHORIZE_TIMEOUT)
+            .await
+            .missing
+    }
+
+    async fn retry_broadcast(&self, mut left: Vec<NodeId>, attachment: &Attachment) {
         for _ in 0..ATTEMPTS {
             sleep(RETRY_INTERVAL).await;
             let members = self.peer_ids();
             left.retain(|node| members.contains(node));
-            let replies = self.call_nodes(left, request.clone(), REAUTHORIZE_TIMEOUT);
-            left = replies.await.missing;
+            left = self.send_attachment(left, attachment).await;
             if left.is_empty() {
                 return;
             }
@@ -82,6 +94,21 @@ impl NodeRpc for ApplyPolicies {
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         cluster.apply_attachment(*self.0).await;
+        Ok(true)
+    }
+}
+
+/// Like [`ApplyPolicies`], with the documents of inline policies.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ApplyInlinePolicies(Box<Attachment>, Vec<Arc<str>>);
+
+impl NodeRpc for ApplyInlinePolicies {
+    type Reply = bool;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let Self(mut attachment, documents) = self;
+        attachment.documents = documents;
+        cluster.apply_attachment(*attachment).await;
         Ok(true)
     }
 }

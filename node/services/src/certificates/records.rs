@@ -76,6 +76,7 @@ impl CertificateService {
                 Some(known) => Certificate {
                     status: known.status,
                     policies: known.policies,
+                    inline_policies: known.inline_policies,
                     client_ids: known.client_ids,
                     other_devices: known.other_devices,
                     device: certificate.device.or(known.device),

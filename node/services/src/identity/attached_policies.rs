@@ -21,6 +21,7 @@ use umbel_actors::Refused;
 use umbel_core::{
     certificates::{Certificate, CertificateId, Status},
     ids::Name,
+    policy::{NO_PERMISSIONS_POLICY, Policy, matches_pattern},
     time::Timestamp,
 };
 use umbel_mqtt::broker::Broker;
@@ -39,17 +40,57 @@ pub struct Attachment {
     /// Revision of the certificate record. `changed_at` also comes from that record.
     pub revision: u64,
     pub changed_at: Timestamp,
+    /// The catalog policies.
     pub policies: Vec<Name>,
+    /// The inline policies. They have their own request, because the bytes of this type are released.
+    #[serde(skip)]
+    pub documents: Vec<Arc<str>>,
 }
 
 impl From<&Certificate> for Attachment {
     fn from(row: &Certificate) -> Self {
+        let mut policies = row.catalog_policies();
+        // Inline policies replace the default policy too.
+        if policies.is_empty() && !row.policies.is_empty() {
+            policies.push(Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name"));
+        }
         Self {
             id: row.id,
             revision: row.revision,
             changed_at: row.changed_at,
-            policies: row.policies.clone(),
+            policies,
+            documents: row.inline_policies.values().cloned().collect(),
         }
+    }
+}
+
+/// The policies of one certificate. Cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct AttachedPolicies {
+    pub(super) names: Arc<[Name]>,
+    /// Not parsed, because a connection needs only the compiled union.
+    documents: Option<Arc<[Arc<str>]>>,
+}
+
+impl From<Attachment> for AttachedPolicies {
+    fn from(attachment: Attachment) -> Self {
+        let documents = attachment.documents;
+        Self {
+            names: attachment.policies.into(),
+            documents: (!documents.is_empty()).then(|| Arc::from(documents)),
+        }
+    }
+}
+
+impl AttachedPolicies {
+    /// Adds the inline policies. The result allows nothing if one is unreadable, because that one could deny.
+    pub(super) fn add_inline(&self, shared: Policy) -> Policy {
+        let Some(documents) = &self.documents else {
+            return shared;
+        };
+        let inline = documents.iter().map(|document| Policy::parse(document));
+        let all: Result<Vec<_>, _> = inline.chain([Ok(shared)]).collect();
+        Policy::merge(all.unwrap_or_default())
     }
 }
 
@@ -61,7 +102,7 @@ pub(super) struct AttachedPolicyCache(RwLock<HashMap<CertificateId, CachedAttach
 struct CachedAttachment {
     revision: u64,
     changed_at: Timestamp,
-    policies: Arc<[Name]>,
+    policies: AttachedPolicies,
     /// Set if the entry came from a change notification.
     is_told: bool,
     looks: u8,
@@ -77,36 +118,39 @@ impl CachedAttachment {
 
 impl AttachedPolicyCache {
     /// Returns the cached policies of a certificate.
-    pub(super) fn get(&self, id: &CertificateId) -> Option<Arc<[Name]>> {
+    pub(super) fn get(&self, id: &CertificateId) -> Option<AttachedPolicies> {
         let all = self.0.read();
-        all.get(id).map(|known| Arc::clone(&known.policies))
+        all.get(id).map(|known| known.policies.clone())
     }
 
     /// Returns the cached policies if they were refreshed in the last few minutes.
-    fn get_fresh(&self, id: &CertificateId) -> Option<Arc<[Name]>> {
+    fn get_fresh(&self, id: &CertificateId) -> Option<AttachedPolicies> {
         let all = self.0.read();
         let known = all.get(id).filter(|known| known.looks > 0);
-        known.map(|known| Arc::clone(&known.policies))
+        known.map(|known| known.policies.clone())
     }
 
     /// Caches an attachment unless a newer one is cached. Returns the effective policies.
-    fn insert_if_newer(&self, attachment: Attachment, is_told: bool) -> Arc<[Name]> {
+    fn insert_if_newer(&self, attachment: Attachment, is_told: bool) -> AttachedPolicies {
         let mut all = self.0.write();
         if let Some(known) = all.get_mut(&attachment.id)
             && !known.is_older_than(&attachment)
         {
             known.looks = SWEEPS_BEFORE_EVICTION;
-            return Arc::clone(&known.policies);
+            return known.policies.clone();
         }
-        let policies: Arc<[Name]> = attachment.policies.into();
+        let id = attachment.id;
+        let revision = attachment.revision;
+        let changed_at = attachment.changed_at;
+        let policies = AttachedPolicies::from(attachment);
         let known = CachedAttachment {
-            revision: attachment.revision,
-            changed_at: attachment.changed_at,
-            policies: Arc::clone(&policies),
+            revision,
+            changed_at,
+            policies: policies.clone(),
             is_told,
             looks: SWEEPS_BEFORE_EVICTION,
         };
-        all.insert(attachment.id, known);
+        all.insert(id, known);
         policies
     }
 
@@ -135,7 +179,7 @@ impl AttachedPolicyCache {
             let is_fresh = known.looks > 0;
             known.looks = known.looks.saturating_sub(1);
             // An entry without policies is equivalent to no entry.
-            is_fresh || !known.policies.is_empty() && connected.contains(id)
+            is_fresh || !known.policies.names.is_empty() && connected.contains(id)
         });
     }
 }
@@ -150,9 +194,9 @@ impl AccessControl {
         bearer: &CertificateIdentity,
         row: Option<Certificate>,
         is_request: bool,
-    ) -> Result<Arc<[Name]>, Refused> {
+    ) -> Result<AttachedPolicies, Refused> {
         let Ok(id) = bearer.certificate_id.parse::<CertificateId>() else {
-            return Ok(Arc::default());
+            return Ok(AttachedPolicies::default());
         };
         let known = || self.attached.get(&id);
         if row.is_none() && !self.policies.may_attach() {
@@ -176,7 +220,7 @@ impl AccessControl {
                 if is_request || !row.policies.is_empty() || known().is_some() {
                     self.attached.insert_if_newer((&row).into(), false)
                 } else {
-                    Arc::default()
+                    AttachedPolicies::default()
                 }
             },
             // The shard has no owner. Fall back to the entry from an earlier connect.
@@ -186,7 +230,7 @@ impl AccessControl {
     }
 
     /// Returns the cached policies for an open connection.
-    pub(super) fn cached_policies(&self, bearer: &CertificateIdentity) -> Arc<[Name]> {
+    pub(super) fn cached_policies(&self, bearer: &CertificateIdentity) -> AttachedPolicies {
         let id = bearer.certificate_id.parse::<CertificateId>().ok();
         let attached = id.and_then(|id| self.attached.get(&id));
         attached.unwrap_or_default()
@@ -210,6 +254,12 @@ impl AccessControl {
         self.policies.has_policies(policies)
     }
 
+    /// Whether `policy.inline` matches a name.
+    pub(crate) fn is_inline_name(&self, policy: &Name) -> bool {
+        let pattern = self.policies.inline_names.as_deref();
+        pattern.is_some_and(|pattern| matches_pattern(pattern, policy.as_str()))
+    }
+
     /// Evicts the cached records that no connection uses.
     pub(crate) fn evict_unused(&self, broker: &Broker) {
         self.attached.evict_unused(|see| {
@@ -231,12 +281,13 @@ mod tests {
             revision,
             changed_at: Timestamp::from_millis(changed_at),
             policies: policies.into_iter().collect(),
+            documents: Vec::new(),
         }
     }
 
     fn cached_names(attached: &AttachedPolicyCache) -> Option<String> {
         let known = attached.get(&CertificateId::new([7; 32]))?;
-        Some(known.iter().map(Name::as_str).collect())
+        Some(known.names.iter().map(Name::as_str).collect())
     }
 
     #[test]
@@ -245,7 +296,10 @@ mod tests {
         attached.insert_if_newer(make_attachment(3, 30, "b"), true);
         // A stale read from before the change.
         assert_eq!(
-            attached.insert_if_newer(make_attachment(2, 20, "a"), false)[0].as_str(),
+            attached
+                .insert_if_newer(make_attachment(2, 20, "a"), false)
+                .names[0]
+                .as_str(),
             "b"
         );
         attached.insert_if_newer(make_attachment(4, 40, ""), true);

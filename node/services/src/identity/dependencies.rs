@@ -108,8 +108,11 @@ impl AccessControl {
                     .parse()
                     .ok()
                     .and_then(|id| self.attached.get(&id));
-                self.policies
-                    .device_dependencies(&attached.unwrap_or_default(), &groups, &mut add);
+                self.policies.device_dependencies(
+                    &attached.unwrap_or_default().names,
+                    &groups,
+                    &mut add,
+                );
             },
         }
         keys

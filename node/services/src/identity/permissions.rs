@@ -14,7 +14,7 @@ use umbel_core::{
 use umbel_mqtt::authenticate::{AuthError, ConnectedClient, Identity, Reauthorization};
 use umbel_pki::CertificateIdentity;
 
-use super::{AccessControl, denied, signed};
+use super::{AccessControl, attached_policies::AttachedPolicies, denied, signed};
 use crate::authorizers::Grant;
 
 const COMMON_NAME: &str = "iot:Certificate.Subject.CommonName";
@@ -61,7 +61,7 @@ pub(super) enum Thing {
 /// The parts of the certificate record and the device record that decide permissions.
 #[derive(Default)]
 pub(super) struct Records {
-    attached: Arc<[Name]>,
+    attached: AttachedPolicies,
     groups: Vec<Name>,
 }
 
@@ -183,7 +183,8 @@ impl AccessControl {
         client: &Authenticated<'_>,
         records: &Records,
     ) -> Result<Arc<Compiled>, &'static str> {
-        let Records { attached, groups } = records;
+        let attached = &records.attached.names;
+        let groups = &records.groups;
         let policies = &self.policies;
         let with_denials = |own: Policy| match policies.denials_of_groups(groups) {
             Some(denials) => self.profiles.union(&own, &denials),
@@ -232,7 +233,10 @@ impl AccessControl {
                 }
             },
         };
-        Ok(policy.compile(&client.context()))
+        Ok(records
+            .attached
+            .add_inline(policy)
+            .compile(&client.context()))
     }
 
     /// Reads the records that can matter. `row` is the certificate record, if already fetched.

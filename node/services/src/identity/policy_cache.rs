@@ -38,6 +38,7 @@ pub(super) struct Account {
 pub(super) struct PolicyResolver {
     device: Option<Policy>,
     app: Option<Policy>,
+    pub(super) inline_names: Option<String>,
     users: BTreeMap<String, (Arc<str>, UserPolicy)>,
     catalogued: RwLock<Arc<CatalogPolicies>>,
     /// The principals of changed users and tokens, and whether the password was replaced.
@@ -72,6 +73,7 @@ impl PolicyResolver {
         Self {
             device: settings.device_policy.clone(),
             app: settings.app_policy.clone(),
+            inline_names: settings.inline_policies.clone(),
             users: users.collect(),
             catalogued: RwLock::default(),
             account_changes: Mutex::default(),
@@ -496,6 +498,7 @@ mod tests {
         PolicyResolver {
             device: None,
             app: None,
+            inline_names: None,
             users: users.collect(),
             catalogued: RwLock::default(),
             account_changes: Mutex::default(),

@@ -24,7 +24,7 @@ use umbel_core::{
 };
 use umbel_mqtt::broker::OpenConnection;
 
-use super::AccessControl;
+use super::{AccessControl, Attachment, attached_policies::AttachedPolicies};
 use crate::cluster::{ClusterService, rpc::NodeRpc};
 
 /// The longest time for which one slow node or shard delays other changes. The request is then retried.
@@ -251,8 +251,9 @@ async fn recheck_certificate(cluster: &ClusterService, id: &CertificateId) -> Re
         .iter()
         .filter(|connection| !has_same_device(connection, &record))
         .for_each(OpenConnection::disconnect);
-    if *access.attached.get(id).unwrap_or_default() != *record.policies {
-        cluster.apply_attachment((&record).into()).await;
+    let attachment = Attachment::from(&record);
+    if access.attached.get(id).unwrap_or_default() != AttachedPolicies::from(attachment.clone()) {
+        cluster.apply_attachment(attachment).await;
     }
     connections.iter().for_each(OpenConnection::reauthorize);
     Ok(())

@@ -13,6 +13,8 @@ pub struct IdentitySettings {
     pub device_policy: Option<Policy>,
     /// Overrides the catalog's default policy for apps.
     pub app_policy: Option<Policy>,
+    /// The name pattern of the policies that `AttachPolicy` makes inline.
+    pub inline_policies: Option<String>,
     pub users: Vec<StaticUser>,
 }
 

@@ -495,6 +495,7 @@ async fn attached_policies_are_merged_at_every_listener() {
         revision: 2,
         changed_at: NOW,
         policies: vec![Name::parse("c").unwrap()],
+        documents: Vec::new(),
     });
     assert!(
         house.access.has_new_policies(&principal),

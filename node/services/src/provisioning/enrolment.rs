@@ -12,8 +12,13 @@ use tokio::time::sleep;
 use umbel_actors::{DeviceView, EditError, caller};
 use umbel_core::{
     access::Permissions,
+    certificates::Certificate,
+    certificates::Status,
     changes::{Author, AuthorKind},
-    device::{Attributes, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError, enrollment_marker},
+    device::{
+        Attributes, ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError,
+        enrollment_marker,
+    },
     ids::{DeviceId, Name},
     provisioning::{self, EnrollmentAttributes, EnrollmentContext, ProvisioningDeniedError},
 };
@@ -35,6 +40,9 @@ const ATTEMPTS: usize = 3;
 const RECORD_ATTEMPTS: u32 = 5;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The origins of certificates that an operator creates with the AWS API or `umbel ca`.
+const OPERATOR_ORIGINS: [&str; 2] = ["aws", "ca"];
 
 /// The credential that authorizes a certificate request.
 pub enum EnrolmentCredential {
@@ -68,6 +76,21 @@ pub enum CertificateSource {
     Pending(Box<PendingCertificate>),
 }
 
+impl CertificateSource {
+    /// The caller checks inline policies by their documents.
+    fn catalog_policies(&self) -> Vec<Name> {
+        let Self::Pending(waiting) = self else {
+            return Vec::new();
+        };
+        let inline = &waiting.certificate.inline_policies;
+        let names = waiting.policies.iter();
+        names
+            .filter(|name| !inline.contains_key(*name))
+            .cloned()
+            .collect()
+    }
+}
+
 /// The result of a successful enrollment.
 pub struct Enrolled {
     pub certificate: SignedCertificate,
@@ -89,21 +112,16 @@ pub async fn enrol(
     let signers = &services.issuer;
     for _ in 0..ATTEMPTS {
         let current = services.devices.get(&device).await?;
-        let before =
-            find_prior_enrolment(signers, proof, (&device, current.as_ref()), &paper).await?;
-        let (patch, next) = plan_enrolment(
-            services.as_ref(),
-            proof,
-            (&device, current.as_ref()),
-            &said,
-            before.is_repeat,
-        )?;
-        let policies = match &paper {
-            CertificateSource::New { .. } => &[],
-            CertificateSource::Pending(waiting) => waiting.policies.as_slice(),
-        };
         let subject = (&device, current.as_ref());
-        authorize(services.as_ref(), proof, subject, &next, policies).await?;
+        let before = find_prior_enrolment(signers, proof, subject, &paper).await?;
+        let (patch, next) =
+            plan_enrolment(services.as_ref(), proof, subject, &said, before.is_repeat)?;
+        if matches!(proof, EnrolmentCredential::Bootstrap(_)) {
+            Box::pin(check_unprovisioned(services, subject)).await?;
+        }
+        let policies = paper.catalog_policies();
+        authorize(services.as_ref(), proof, subject, &next, &policies).await?;
+        check_not_imported(services, proof, subject, before.is_repeat).await?;
         keep_placeholder_effective(services, &before, door).await?;
         let signed = match &paper {
             CertificateSource::New { request, authority } => {
@@ -152,6 +170,27 @@ pub async fn enrol(
     Err(devices::contention_problem())
 }
 
+/// Rejects the claim of a device that was provisioned on AWS and has not connected yet.
+async fn check_not_imported(
+    services: &Services,
+    proof: &EnrolmentCredential,
+    (device, current): (&DeviceId, Option<&DeviceView>),
+    is_repeat: bool,
+) -> Result<(), ServiceError> {
+    let is_protected = current.is_some_and(|current| {
+        let marker = current.record.attributes.free.get(ENROLLMENT_ATTRIBUTE);
+        marker.is_none_or(|marker| marker != ENROLLMENT_ALLOWED)
+    });
+    let is_claim = matches!(proof, EnrolmentCredential::Bootstrap(_)) && !is_repeat;
+    if is_claim && is_protected && services.fleet.has_certificates() {
+        let certificates = Box::pin(services.fleet.certificates_of(device)).await?;
+        if certificates.iter().any(Certificate::is_trusted_without_ca) {
+            return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
+        }
+    }
+    Ok(())
+}
+
 /// Validates an enrollment without side effects. Returns the record's patch and the resulting
 /// attributes.
 pub fn plan_enrolment(
@@ -177,6 +216,35 @@ pub fn plan_enrolment(
         .map_err(|why| EditError::Invalid(why.to_string()))?;
     devices::validate_attributes(services, &now, &next)?;
     Ok((patch, next))
+}
+
+/// Rejects a claim for a device that got its certificate without an enrollment, such as an imported one. The record of such a
+/// device does not show this before its first connect.
+pub async fn check_unprovisioned(
+    services: &Services,
+    (device, current): (&DeviceId, Option<&DeviceView>),
+) -> Result<(), ServiceError> {
+    // With this attribute, `plan_enrolment` decides alone.
+    let is_decided = current.is_none_or(|view| {
+        view.record
+            .attributes
+            .free
+            .contains_key(ENROLLMENT_ATTRIBUTE)
+    });
+    if is_decided {
+        return Ok(());
+    }
+
+    // The certificate of an interrupted enrollment must not prevent the retry.
+    let certificates = services.issuer.router.certificates_of(device).await?;
+    let is_provisioned = certificates.iter().any(|one| {
+        matches!(one.status, Status::Active | Status::Inactive)
+            && (one.is_trusted_without_ca() || OPERATOR_ORIGINS.contains(&one.origin.as_str()))
+    });
+    if is_provisioned {
+        return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
+    }
+    Ok(())
 }
 
 /// Checks that the certificate gives the caller no access that the caller lacks.

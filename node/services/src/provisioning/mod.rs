@@ -103,8 +103,10 @@ impl ProvisioningService {
         renewal: Option<Renewal>,
         holds_name: bool,
     ) -> Result<(), ProvisioningError> {
-        let (thing, rights) = (&described.thing, described.policies.clone());
-        let mut policies = ensure_template_policies(&self.services, rights, by.as_str()).await?;
+        let thing = &described.thing;
+        let inline = &mut certificate.inline_policies;
+        let mut policies =
+            ensure_template_policies(&self.services, described, inline, by.as_str()).await?;
         let (renewing, old) = renewal
             .map(|renewal| (renewal.device, renewal.replaces))
             .unzip();
@@ -114,6 +116,7 @@ impl ProvisioningService {
             // As with the other provisioning methods, a renewal does not change permissions.
             is_aws_style = old.is_aws_style();
             policies = old.policies;
+            certificate.inline_policies = old.inline_policies;
         }
         if is_aws_style && certificate.status == Status::PendingActivation {
             certificate.client_ids = self.services.certificates.aws_client_ids(false);

@@ -5,9 +5,11 @@
   import { load } from '$lib/load.svelte';
   import RevokeDevice from '$lib/RevokeDevice.svelte';
   import { Button, Card, Dialog, Empty, Loaded, Status, Time, type Tone } from '$lib/ui';
+  import InlinePolicy from './InlinePolicy.svelte';
 
   let { id, mayWrite, onchange }: { id: string; mayWrite: boolean; onchange: () => void } = $props();
   let doomed = $state<string>();
+  let opened = $state.raw<{ certificate: string; name: string; policy: unknown }>();
   const certificates = load(
     (signal) => ok(api.GET('/api/v1/devices/{id}/certificates', { params: { path: { id } }, signal })),
     { every: 5 },
@@ -56,7 +58,14 @@
                 <td><Status {...certificateStatus(one)} /></td>
                 <td class="nowrap"><Time at={one.not_after} /></td>
                 <td class="wide-only"><Time at={one.last_used} /></td>
-                <td class="wide-only">{one.policies.join(', ')}</td>
+                <td class="wide-only">
+                  {one.policies.filter((name) => !Object.hasOwn(one.inline_policies ?? {}, name)).join(', ')}
+                  {#each Object.entries(one.inline_policies ?? {}) as [name, policy] (name)}
+                    <Button small onclick={() => (opened = { certificate: one.id, name, policy })}>
+                      {name.length > 24 ? `${name.slice(0, 24)}…` : name} (inline)
+                    </Button>
+                  {/each}
+                </td>
                 <td class="num">
                   {#if one.status !== 'revoked' && mayWrite}
                     <Button small aria-label="Revoke {one.id.slice(0, 8)}" onclick={() => (doomed = one.id)}>
@@ -72,6 +81,10 @@
     {/snippet}
   </Loaded>
 </Card>
+
+{#if opened}
+  <InlinePolicy {...opened} {mayWrite} onchange={reload} onclose={() => (opened = undefined)} />
+{/if}
 
 {#if doomed}
   {const certificate = $derived(doomed)}

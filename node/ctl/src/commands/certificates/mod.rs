@@ -5,6 +5,7 @@ pub mod ca;
 mod ca_args;
 pub(super) mod credentials;
 mod device_list;
+mod policies;
 
 use std::path::Path;
 
@@ -114,6 +115,9 @@ pub enum CertificateCommand {
         id: String,
         /// Policy name.
         policy: String,
+        /// Store this policy document (JSON) with the certificate, instead of attaching a catalog policy.
+        #[arg(long, value_name = "FILE")]
+        inline: Option<String>,
     },
     /// Detach a policy from a certificate. The last one is replaced by `aws:no-permissions`: detach that to restore the default device policy.
     Detach {
@@ -227,11 +231,11 @@ pub(super) async fn run(
             let done = change_status(client, which.id.as_deref(), "activate").await?;
             Ok(status_change_output(&done, style))
         },
-        CertificateCommand::Attach { id, policy } => {
-            change_policy(client, (&id, &policy), Method::PUT, style).await
+        CertificateCommand::Attach { id, policy, inline } => {
+            policies::attach(client, &id, &policy, inline.as_deref(), style).await
         },
         CertificateCommand::Detach { id, policy } => {
-            change_policy(client, (&id, &policy), Method::DELETE, style).await
+            policies::detach(client, &id, &policy, style).await
         },
         CertificateCommand::Delete { id } => {
             let id = resolve_id(&id)?;
@@ -298,19 +302,6 @@ async fn change_status(
     .await
 }
 
-/// Attaches or detaches a policy. A certificate given as a file is registered first.
-async fn change_policy(
-    client: &Client,
-    (id, policy): (&str, &str),
-    method: Method,
-    style: Style,
-) -> Result<CommandOutput, CommandError> {
-    let name = resolve_and_register(client, id).await?;
-    let path = ["api", "v1", "certificates", &name, "policies", policy];
-    let known = client.send(method, &path, &[], None, None).await?;
-    Ok(stdout_output(style.render(&known, certificate)))
-}
-
 /// Parses a certificate ID, or computes it from a certificate file.
 fn resolve_id(id: &str) -> Result<String, CommandError> {
     if let Ok(id) = id.parse::<CertificateId>() {
@@ -373,7 +364,13 @@ fn certificates(body: &Value, style: Style) -> String {
 
 fn certificate(one: &Value, style: Style) -> String {
     let policies = one["policies"].as_array().into_iter().flatten();
-    let policies: Vec<_> = policies.map(text).collect();
+    let policies: Vec<_> = policies
+        .map(text)
+        .map(|name| match one["inline_policies"].get(&name) {
+            Some(_) => format!("{name} (inline)"),
+            None => name,
+        })
+        .collect();
     let rows = vec![
         ("id", cell(one, "id")),
         ("status", status(one)),

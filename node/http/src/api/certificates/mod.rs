@@ -54,6 +54,7 @@ pub(super) fn routes() -> Vec<Route> {
         deactivate,
         activate,
         policies::attach,
+        policies::put_inline,
         policies::detach,
         crl::get,
         device::list,

@@ -46,6 +46,9 @@ pub(crate) struct Certificate {
     pub not_after: Option<Moment>,
     /// The attached policies.
     pub policies: Vec<String>,
+    /// The documents of the attached policies that are stored with the certificate, by name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inline_policies: Option<BTreeMap<String, serde_json::Value>>,
     /// How the certificate was registered, such as `ca` or `api`.
     pub origin: Option<String>,
     /// When the certificate was registered.
@@ -71,6 +74,16 @@ impl From<certificates::Certificate> for Certificate {
         let client_ids = known
             .is_aws_style()
             .then(|| if is_any { "any" } else { "apps" }.to_owned());
+        let inline: BTreeMap<String, serde_json::Value> = known
+            .inline_policies
+            .iter()
+            .map(|(name, document)| {
+                (
+                    name.to_string(),
+                    serde_json::from_str(document).unwrap_or_default(),
+                )
+            })
+            .collect();
         let others: Vec<_> = known.other_devices.into_iter().map(String::from).collect();
         Self {
             id: known.id.to_string(),
@@ -84,6 +97,7 @@ impl From<certificates::Certificate> for Certificate {
             not_before: is_seen.then_some(known.not_before.into()),
             not_after: is_seen.then_some(known.not_after.into()),
             policies: policies.map(|policy| policy.as_str().to_owned()).collect(),
+            inline_policies: (!inline.is_empty()).then_some(inline),
             origin: text(known.origin),
             made_at: known.made_at.into(),
             changed_at: known.changed_at.into(),

@@ -6,15 +6,24 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
-use umbel_core::{escalation::Grant, ids::Name};
+use serde_json::Value;
+use umbel_core::{ids::Name, policy::check_inline_policy};
 use umbel_services::{
     access::{Grantor, Principal, Scope},
-    certificates::policies::{self, PolicyUpdate},
+    certificates::{
+        inline_policies,
+        policies::{self, PolicyUpdate},
+    },
 };
 
 use super::{CertificatePath, find_in_scope, model::Certificate as Shown};
 use crate::{
-    api::{Context, input::PathParams, openapi::problems::WriteErrors},
+    api::{
+        Context,
+        body::JsonBody,
+        input::PathParams,
+        openapi::problems::{ChangeErrors, WriteErrors},
+    },
     audit::{AuditedDevice, policy_change},
     problem::Problem,
 };
@@ -56,6 +65,39 @@ pub(crate) async fn attach(
     Ok(policy_change_response(changed.await?))
 }
 
+/// Attach or replace an inline policy.
+///
+/// The body is the policy document. Umbel stores it with the certificate instead of in the catalog, so every device can have its
+/// own. It also applies to open connections. Detaching the policy deletes it.
+#[umbel_macros::route(
+    put,
+    path = "/api/v1/certificates/{id}/inline-policies/{policy}",
+    permission = Scoped(Certificates, Write),
+    audit = ("attachment", "create"),
+    operation_id = "putInlinePolicy",
+    tag = "certificates",
+    params(AttachmentPath),
+    request_body(content = Object, example = json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "iot:Connect", "Resource": "client/door-7"}]})),
+    responses((status = 200, description = "The certificate", body = Shown), ChangeErrors)
+)]
+pub(crate) async fn put_inline(
+    State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
+    scope: Scope,
+    PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
+    JsonBody(document): JsonBody<Value>,
+) -> Result<Response, Problem> {
+    let services = &context.services;
+    let document = document.to_string();
+    let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
+    Grantor::new(services, &caller.rights).check_inline_attachment(&known, &policy, &document)?;
+    check_inline_policy(&policy, &document)
+        .map_err(|error| Problem::invalid("#", "invalid", error.to_string()))?;
+
+    let changed = inline_policies::put(services, known.id, &policy, &document, &caller.name);
+    Ok(policy_change_response(changed.await?))
+}
+
 /// Detach a policy from a certificate.
 ///
 /// A certificate that loses its last `Allow` gets `aws:no-permissions`, which allows nothing. Detach that to give the device
@@ -77,7 +119,7 @@ pub(crate) async fn detach(
     PathParams(AttachmentPath { id, policy }): PathParams<AttachmentPath>,
 ) -> Result<Response, Problem> {
     let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
-    Grantor::new(&context.services, &asker.rights).check(Grant::Detach(&policy))?;
+    Grantor::new(&context.services, &asker.rights).check_detachment(&known, &policy)?;
     let changed = if policies::may_restore_default(&context.services, &known, &policy) {
         policies::detach(&context.services, known.id, &policy).await
     } else {

@@ -19,7 +19,9 @@ use umbel_pki::{certificate_id, template_parameters};
 use umbel_services::{
     access::Scope,
     certificates::{CertificateIssuer, EnrolmentMethod, policies::names},
-    provisioning::enrolment::{EnrolmentCredential, EnrolmentError, plan_enrolment},
+    provisioning::enrolment::{
+        EnrolmentCredential, EnrolmentError, check_unprovisioned, plan_enrolment,
+    },
 };
 use utoipa::ToSchema;
 
@@ -255,7 +257,8 @@ async fn preview_device(
         &said,
         false,
     );
-    let (changes, refusal) = match decided {
+    let unprovisioned = Box::pin(check_unprovisioned(&context.services, device)).await;
+    let (changes, refusal) = match unprovisioned.and(decided) {
         Ok((patch, _)) => {
             let patch = String::from_utf8(patch.to_vec()).unwrap_or_default();
             (RawValue::from_string(patch).ok(), None)

@@ -11,12 +11,13 @@ use serde_json::json;
 use umbel_actors::CertificateError;
 use umbel_core::{
     access::{Area, Verb},
+    catalog::Kind,
     certificates::{Certificate, CertificateConflict, CertificateId, Filter},
-    escalation::Grant,
     time::Timestamp,
 };
 use umbel_services::certificates::{
     Refused,
+    inline_policies::move_from_catalog,
     policies::{self, PolicyUpdate},
 };
 
@@ -162,14 +163,31 @@ async fn principals(
 async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
     call.authorize(Verb::Write, Area::Certificates)?;
     let policy = name(policy)?;
-    find_policy(call, &policy)?;
     if let Some(group) = groups::target(target) {
+        find_policy(call, &policy)?;
         return groups::set(call, group, &policy, true).await;
     }
     let one = certificate(call, Verb::Write, target).await?;
+    if let Err(missing) = find_policy(call, &policy) {
+        // A retry finds the policy in the certificate.
+        let is_inline = one.inline_policies.contains_key(&policy);
+        return is_inline
+            .then(|| change_response(&(one.clone(), one)))
+            .ok_or(missing);
+    }
     call.grantor().check_attachment(&one, &policy)?;
+
     let (services, by) = (&call.services, call.principal.name.as_ref());
-    let changed = policies::attach(services, one.id, &policy, by).await;
+    if call
+        .authorize(Verb::Delete, Area::Catalog(Kind::Policy))
+        .is_ok()
+    {
+        let moved = Box::pin(move_from_catalog(services, &one, &policy, by)).await;
+        if let Some(changed) = moved.map_err(refused)? {
+            return Ok(change_response(&changed));
+        }
+    }
+    let changed = Box::pin(policies::attach(services, one.id, &policy, by)).await;
     changed
         .map(|changed| change_response(&changed))
         .map_err(refused)
@@ -181,7 +199,7 @@ async fn detach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
     }
     let one = certificate(call, Verb::Write, target).await?;
     let policy = name(policy)?;
-    call.grantor().check(Grant::Detach(&policy))?;
+    call.grantor().check_detachment(&one, &policy)?;
     let changed =
         policies::detach_without_default(&call.services, &one, &policy, &call.principal.name).await;
     changed

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use umbel_core::{
     access::{Area, Verb},
     catalog::ChangeError,
-    certificates::{Certificate, CertificateId, Status},
+    certificates::{Certificate, CertificateId, InlinePolicies, Status},
     escalation::Grant,
     ids::Name,
     policy::{DEFAULT_DEVICE_POLICY, Holder},
@@ -80,10 +80,14 @@ async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
     // All checks come before the first write, so that a refused request leaves nothing behind.
     let origin = origin(&call, &described.source).await?;
     let attached = check(&call, &described, origin.certificate())?;
-    let checked = check_assignment(&call.services, rights, &thing.name, &wanted, attached);
+    let checked = check_assignment(&call.services, rights, &thing.name, &wanted, &attached);
     checked.await.map_err(map_registration_error)?;
-    let named = policies(&call, &described).await?;
-    let (certificate, is_new) = certificate(&call, origin).await?;
+
+    let inline = origin.certificate().map(|one| one.inline_policies.clone());
+    let mut inline = inline.unwrap_or_default();
+    let named = policies(&call, &described, &mut inline).await?;
+    let (mut certificate, is_new) = certificate(&call, origin).await?;
+    certificate.inline_policies.append(&mut inline);
     let is_its_own = certificate.device.as_ref() == Some(&thing.name);
     let (id, status) = (certificate.id, certificate.status);
     let mut policies = certificate.policies.clone();
@@ -128,9 +132,12 @@ async fn no_tasks() -> AwsError {
 }
 
 /// Resolves the document's policies. Named ones must exist.
-async fn policies(call: &Call, described: &ResolvedTemplate) -> Result<Vec<Name>, AwsError> {
-    let rights = described.policies.clone();
-    let named = ensure_template_policies(&call.services, rights, "RegisterThing").await;
+async fn policies(
+    call: &Call,
+    described: &ResolvedTemplate,
+    inline: &mut InlinePolicies,
+) -> Result<Vec<Name>, AwsError> {
+    let named = ensure_template_policies(&call.services, described, inline, "RegisterThing").await;
     named.map_err(|refused| {
         if let Refused::Rejected(ChangeError::NotFound(_, name)) = refused {
             return failed(format!("The policy {name} does not exist"));
@@ -183,12 +190,12 @@ async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
     }
 }
 
-/// Checks the certificate and the policies of a document. Returns the policies that the certificate has already.
-fn check<'a>(
+/// Checks the certificate and the policies of a document. Returns the catalog policies that the certificate has already.
+fn check(
     call: &Call,
     described: &ResolvedTemplate,
-    certificate: Option<&'a Certificate>,
-) -> Result<&'a [Name], AwsError> {
+    certificate: Option<&Certificate>,
+) -> Result<Vec<Name>, AwsError> {
     let (grantor, thing) = (call.grantor(), &described.thing.name);
     let holder = Holder::Device(Some(thing.as_str()));
     for policy in &described.policies {
@@ -210,7 +217,7 @@ fn check<'a>(
         )));
     }
     let Some(certificate) = certificate else {
-        return Ok(&[]);
+        return Ok(Vec::new());
     };
     grantor.check_common_name(&certificate.common_name)?;
     if !certificate.other_devices.is_empty() {
@@ -221,7 +228,8 @@ fn check<'a>(
             format!("The certificate belongs to {other}: use AttachThingPrincipal to add a thing");
         return Err(failed(why));
     }
-    Ok(&certificate.policies)
+    grantor.check_inline_policies(certificate, thing)?;
+    Ok(certificate.catalog_policies())
 }
 
 /// Signs or records the certificate. Also returns whether it was signed for this request.

@@ -17,7 +17,7 @@ use crate::{
         status::ListArtifactFiles,
     },
     backup::rpc::{BackupRequest, BackupResponse},
-    certificates::policy_updates::ApplyPolicies,
+    certificates::policy_updates::{ApplyInlinePolicies, ApplyPolicies},
     clients::rpc::{
         Diagnose, DisconnectClient, GetClient, GetConnection, ListClients, ListSubscriptions,
         SendDirect,
@@ -79,6 +79,7 @@ requests! {
         RelayReport(RelayReport) since V0_4,
         LastChange(GetLastChange) since V0_4,
         RuleLoss(GetRuleLoss) since V0_4,
+        ApplyInlinePolicies(ApplyInlinePolicies) since V0_4,
     }
 }
 

@@ -70,6 +70,7 @@ fn request_encoding_is_stable() {
         revision: 3,
         changed_at: NOW,
         policies: vec!["a".parse().expect("a name")],
+        documents: Vec::new(),
     };
     for (ask, golden) in [
         (NodeRequest::Report(GetReport), "00"),

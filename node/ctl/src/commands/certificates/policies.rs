@@ -1,0 +1,39 @@
+//! Attaches policies to certificates and detaches them. A certificate given as a file is registered first.
+
+use super::{
+    Client, CommandError, CommandOutput, Method, Style, certificate, resolve_and_register,
+    stdout_output,
+};
+
+pub(super) async fn attach(
+    client: &Client,
+    id: &str,
+    policy: &str,
+    file: Option<&str>,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
+    let document = file
+        .map(|file| {
+            crate::text_file::read(file)
+                .map_err(|error| CommandError::Usage(format!("{file}: {error}")))
+        })
+        .transpose()?;
+    let collection = file.map_or("policies", |_| "inline-policies");
+
+    let id = resolve_and_register(client, id).await?;
+    let path = ["api", "v1", "certificates", &id, collection, policy];
+    let known = client.send(Method::PUT, &path, &[], document, None).await?;
+    Ok(stdout_output(style.render(&known, certificate)))
+}
+
+pub(super) async fn detach(
+    client: &Client,
+    id: &str,
+    policy: &str,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
+    let id = resolve_and_register(client, id).await?;
+    let path = ["api", "v1", "certificates", &id, "policies", policy];
+    let known = client.send(Method::DELETE, &path, &[], None, None).await?;
+    Ok(stdout_output(style.render(&known, certificate)))
+}

@@ -1,0 +1,148 @@
+//! Policies that are stored in a certificate's record, so that a policy per device does not grow the catalog.
+
+use umbel_core::{
+    catalog::{ChangeError, Conditions, Kind, RevisionMatch, Verb},
+    certificates::{Certificate, CertificateId, INLINE_POLICY_BYTES_MAX, InlinePolicies},
+    cluster::Release,
+    ids::Name,
+    policy::{InlinePolicyError, NO_PERMISSIONS_POLICY, Versions, check_inline_policy},
+};
+
+use super::{
+    policies::{PolicyUpdate, add_name, change, ensure_placeholder, hash, revise, versions},
+    records::Refused,
+};
+use crate::{Services, catalog};
+
+fn is_supported(services: &Services) -> bool {
+    services.cluster.0.nodes.oldest_release() >= Release::V0_4
+}
+
+/// Whether a document can be stored beside `current`.
+pub(super) fn accepts(
+    services: &Services,
+    current: &InlinePolicies,
+    name: &Name,
+    document: &str,
+) -> bool {
+    let others = current.iter().filter(|(other, _)| *other != name);
+    let bytes: usize = others.map(|(_, text)| text.len()).sum();
+    is_supported(services)
+        && bytes + document.len() <= INLINE_POLICY_BYTES_MAX
+        && check_inline_policy(name, document).is_ok()
+}
+
+/// Makes every node read the policies of certificates. Only the first call changes the catalog.
+pub(super) async fn enable(services: &Services, by: &str) -> Result<(), catalog::Refused> {
+    let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
+    if versions(services, &placeholder).is_some_and(|(_, known)| known.is_attachable()) {
+        return Ok(());
+    }
+    Box::pin(ensure_placeholder(services, by)).await
+}
+
+/// Attaches or replaces a policy that has passed [`check_inline_policy`]. Idempotent.
+pub async fn put(
+    services: &Services,
+    id: CertificateId,
+    name: &Name,
+    document: &str,
+    by: &str,
+) -> Result<PolicyUpdate, Refused> {
+    if !is_supported(services) {
+        let why =
+            "an inline policy needs release 0.4 on every node, without `cluster.hold_release`";
+        return Err(catalog::Refused::from(ChangeError::State(why.to_owned())).into());
+    }
+
+    enable(services, by).await?;
+    let changed = change(services, id, |record| {
+        record.inline_policies.insert(name.clone(), document.into());
+        add_name(services, record, name);
+    })
+    .await?;
+    // A concurrent deletion of the placeholder may have missed this certificate.
+    enable(services, by).await?;
+    Ok(changed)
+}
+
+/// Moves an unused catalog policy into a certificate, if `policy.inline` matches its name. Returns `None` if the policy
+/// stays in the catalog, and the caller must attach it.
+pub async fn move_from_catalog(
+    services: &Services,
+    certificate: &Certificate,
+    name: &Name,
+    by: &str,
+) -> Result<Option<PolicyUpdate>, Refused> {
+    if !services.cluster.0.access.is_inline_name(name) {
+        return Ok(None);
+    }
+    let unused = services.catalog.read(|catalog| {
+        let policy = catalog.get(Kind::Policy, name)?;
+        let known = Versions::from_resource(policy);
+        let is_required = catalog.required_by(Kind::Policy, name).next().is_some();
+        (!is_required && !known.is_attached && known.all.len() == 1).then(|| {
+            (
+                policy.revision,
+                Kind::Policy.redact(&policy.spec).into_owned(),
+            )
+        })
+    });
+    let Some((revision, document)) = unused
+        .filter(|(_, document)| accepts(services, &certificate.inline_policies, name, document))
+    else {
+        return Ok(None);
+    };
+
+    let changed = put(services, certificate.id, name, &document, by).await?;
+    let unchanged = Conditions {
+        matches: Some(RevisionMatch::OneOf(vec![revision])),
+        differs: None,
+    };
+    match revise(services, name, (Verb::Delete, unchanged), by).await {
+        // A concurrent retry may have deleted it.
+        Ok(_)
+        | Err(catalog::Refused::Rejected(
+            ChangeError::NotFound(..) | ChangeError::Condition { current: None },
+        )) => Ok(Some(changed)),
+        Err(catalog::Refused::Rejected(_)) => Ok(None),
+        Err(refused) => Err(refused.into()),
+    }
+}
+
+/// Validates the inline policies of an imported record. Stores in the catalog those that cannot be inline. They are
+/// named by their hash, because the caller may have no permission to replace a catalog policy.
+pub(crate) async fn prepare_import(
+    services: &Services,
+    record: &mut Certificate,
+    by: &str,
+) -> Result<(), Refused> {
+    for (name, document) in std::mem::take(&mut record.inline_policies) {
+        if !record.policies.contains(&name) {
+            return Err(Refused::Malformed(format!(
+                "the inline policy {name} is missing from `policies`"
+            )));
+        }
+        if accepts(services, &record.inline_policies, &name, &document) {
+            enable(services, by).await?;
+            record.inline_policies.insert(name, document);
+            continue;
+        }
+
+        if let Err(error @ (InlinePolicyError::Document(_) | InlinePolicyError::Reserved(_))) =
+            check_inline_policy(&name, &document)
+        {
+            return Err(Refused::Malformed(format!("its policy {name}: {error}")));
+        }
+        let shared = Name::parse(&hash(&document)).expect("a valid name");
+        let create = (Verb::Create(document.to_string()), Conditions::default());
+        match revise(services, &shared, create, by).await {
+            Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
+            Err(refused) => return Err(refused.into()),
+        }
+        record.policies.retain(|one| *one != name && *one != shared);
+        record.policies.push(shared);
+    }
+    record.policies.sort_unstable();
+    Ok(())
+}
