@@ -1,10 +1,10 @@
 //! Channel resources. Validation errors never quote a secret.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use super::{
     channel::{Channel, Destination, Endpoint, Smtp, SmtpTls},
-    rule::Severity,
+    channel_fields::CHANNEL,
     rule_spec::severity,
 };
 use crate::{
@@ -18,85 +18,22 @@ use crate::{
 /// Bounds the size of an alert, which stores a notification state per channel.
 pub(crate) const CHANNELS_MAX: usize = 50;
 const RECIPIENTS_MAX: usize = 50;
-const PEM_BYTES_MAX: usize = 16 << 10;
-const TELEGRAM_API_URL: &str = "https://api.telegram.org";
-
-pub(crate) const SECRET_FIELDS: &[&str] = &[
-    "secret",
-    "authorization",
-    "webhook_url",
-    "token",
-    "password",
-];
-/// The fields that determine where the secrets are sent.
-pub(crate) const DESTINATION_FIELDS: &[&str] = &[
-    "type",
-    "url",
-    "webhook_url",
-    "base_url",
-    "host",
-    "port",
-    "tls",
-    "ca",
-];
-
-const COMMON_FIELDS: [&str; 10] = [
-    "type",
-    "description",
-    "console_url",
-    "min_severity",
-    "only_named",
-    "group_wait",
-    "repeat",
-    "max_per_hour",
-    "send_resolved",
-    "disabled",
+pub(super) const PEM_BYTES_MAX: usize = 16 << 10;
+/// The TLS modes, each with its default port.
+pub(super) const SMTP_MODES: [(&str, (SmtpTls, u16)); 3] = [
+    ("starttls", (SmtpTls::StartTls, 587)),
+    ("implicit", (SmtpTls::Implicit, 465)),
+    ("none", (SmtpTls::None, 25)),
 ];
 
 type DestinationParser = fn(&Spec<'_>) -> Result<Destination, InvalidField>;
-/// The fields of a channel type, and its parser.
-type ChannelType = (&'static [&'static str], DestinationParser);
 
-const TYPES: [(&str, ChannelType); 5] = [
-    (
-        "webhook",
-        (
-            &[
-                "url",
-                "webhook_url",
-                "secret",
-                "authorization",
-                "ca",
-                "allow_http",
-            ],
-            webhook,
-        ),
-    ),
-    ("slack", (&["webhook_url", "ca", "allow_http"], slack)),
-    (
-        "telegram",
-        (
-            &[
-                "token",
-                "chat_id",
-                "base_url",
-                "ca",
-                "allow_http",
-                "cameras",
-            ],
-            telegram,
-        ),
-    ),
-    (
-        "email",
-        (
-            &[
-                "host", "port", "tls", "ca", "username", "password", "from", "to",
-            ],
-            email,
-        ),
-    ),
-    ("mqtt", (&["topic"], mqtt)),
+pub(super) const TYPES: [(&str, DestinationParser); 5] = [
+    ("webhook", webhook),
+    ("slack", slack),
+    ("telegram", telegram),
+    ("email", email),
+    ("mqtt", mqtt),
 ];
 
 impl Catalog {
@@ -119,25 +56,19 @@ impl Channel {
 }
 
 pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField> {
-    let mut known: Vec<_> = TYPES
-        .iter()
-        .flat_map(|(_, (members, _))| *members)
-        .copied()
-        .collect();
-    known.sort_unstable();
-    known.dedup();
-    spec.deny_unknown_fields(&[&COMMON_FIELDS, known.as_slice()].concat())?;
-    let (members, destination) =
-        spec.required("type", |spec, member| spec.choice(member, &TYPES))?;
-    spec.deny_fields_of_other_types(&COMMON_FIELDS, members)?;
-    spec.text("description")?;
+    spec.deny_unknown_fields(&CHANNEL.names())?;
+    let destination = spec.required("type", |spec, member| spec.choice(member, &TYPES))?;
+    spec.deny_fields_of_other_types(&CHANNEL.common_names(), &CHANNEL.specific_names(spec))?;
+    let complete = CHANNEL.complete(spec)?;
+    let spec = &spec.with(&complete);
+
     let console_url = spec.text("console_url")?;
     console_url
         .map(|url| host_of(spec, "console_url", url))
         .transpose()?;
     let repeat = match spec.fields().get("repeat").and_then(Json::as_str) {
         Some("never") => None,
-        Some(_) | None => Some(spec.duration("repeat")?.unwrap_or(Duration::from_hours(4))),
+        Some(_) | None => spec.duration("repeat")?,
     };
     let destination = destination(spec)?;
     Ok(Channel {
@@ -146,15 +77,12 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField
         cameras: cameras(spec, &destination)?,
         destination,
         console_url: console_url.map(|url| url.trim_end_matches('/').to_owned()),
-        min_severity: severity(spec, "min_severity")?.unwrap_or(Severity::Info),
+        min_severity: spec.required("min_severity", severity)?,
         is_only_named: spec.flag("only_named")?,
-        group_wait: spec
-            .duration_or_zero("group_wait")?
-            .unwrap_or(Duration::from_secs(1)),
+        group_wait: spec.required("group_wait", Spec::duration_or_zero)?,
         repeat,
-        max_per_hour: spec.integer("max_per_hour", 1..=3_600)?.unwrap_or(30),
-        sends_resolved: spec.fields().get("send_resolved").is_none()
-            || spec.flag("send_resolved")?,
+        max_per_hour: spec.required("max_per_hour", Spec::declared_integer)?,
+        sends_resolved: spec.flag("send_resolved")?,
         is_disabled: spec.flag("disabled")?,
     })
 }
@@ -238,7 +166,7 @@ fn telegram(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
         Some(number @ Json::Number(_)) => number.to_text(),
         Some(_) | None => spec.required("chat_id", text)?,
     };
-    let base = spec.text("base_url")?.unwrap_or(TELEGRAM_API_URL);
+    let base = spec.required("base_url", Spec::text)?;
     Ok(Destination::Telegram {
         endpoint: endpoint(
             spec,
@@ -251,14 +179,7 @@ fn telegram(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
 }
 
 fn email(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
-    let ways = [
-        ("starttls", (SmtpTls::StartTls, 587)),
-        ("implicit", (SmtpTls::Implicit, 465)),
-        ("none", (SmtpTls::None, 25)),
-    ];
-    let (tls, port) = spec
-        .choice("tls", &ways)?
-        .unwrap_or((SmtpTls::StartTls, 587));
+    let (tls, port) = spec.required("tls", |spec, name| spec.choice(name, &SMTP_MODES))?;
     let host = spec.required("host", text)?;
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if !host.bytes().all(fits) && host.parse::<IpAddr>().is_err() {
@@ -285,7 +206,7 @@ fn email(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
         .map(|one| mailbox(spec, "to", one.as_str().unwrap_or_default()));
     Ok(Destination::Email(Smtp {
         host,
-        port: spec.integer("port", 1..=u16::MAX)?.unwrap_or(port),
+        port: spec.declared_integer("port")?.unwrap_or(port),
         tls,
         ca: ca(spec)?,
         login,
@@ -306,7 +227,7 @@ fn mqtt(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
 fn endpoint(spec: &Spec<'_>, member: &str, url: String) -> Result<Endpoint, InvalidField> {
     let allows_http = spec.flag("allow_http")?;
     // An encrypted URL cannot be validated. Only secret fields can be encrypted.
-    if is_plaintext(&url) || !SECRET_FIELDS.contains(&member) {
+    if is_plaintext(&url) || !CHANNEL.secret_names().contains(&member) {
         let host = host_of(spec, member, &url)?;
         if url.starts_with("http://") && !allows_http && !is_loopback_host(host) {
             let detail = "is not encrypted: use `https://`, or set `allow_http: true`";

@@ -16,6 +16,7 @@
 //! * Missing data neither fires nor resolves a metric alert.
 
 mod channel;
+pub(crate) mod channel_fields;
 pub(crate) mod channel_spec;
 mod delivery;
 mod devices;

@@ -42,18 +42,16 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
             .then_some("a keyword of this schema")
     } else if kind == Kind::Rule {
         crate::rules::needs_0_4(spec)
-    } else if kind == Kind::Sink {
-        crate::sinks::spec::needs_0_4(spec)
     } else if kind == Kind::Authorizer {
         crate::authorizers::needs_0_4(spec)
-    } else if kind == Kind::Rollout {
-        crate::rollouts::needs_0_4(spec)
+    } else if kind == Kind::Rollout && crate::artifacts::urls::has_lifetime_option(spec) {
+        Some("expires_in")
     } else if kind == Kind::Artifact && spec.contains("\"device_types\"") {
         Some("device_types")
     } else if kind == Kind::AlertRule && spec.contains("\"rollout_failures\"") {
         Some("rollout_failures")
     } else {
-        None
+        kind.schema()?.needs_0_4(&crate::json::members(spec).ok()?)
     }
 }
 
@@ -172,6 +170,7 @@ mod tests {
             (r#"{"format":"plain"}"#, true),
             (r#"{"compression":"none"}"#, true),
             (r#"{"mqtt_version":5}"#, true),
+            (r#"{"mqtt_version":null}"#, false),
             (r#"{"format":"cloudevents","topic":"plain"}"#, false),
         ] {
             let change = change(Kind::Sink, Verb::Merge(spec.to_owned()));

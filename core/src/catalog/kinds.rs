@@ -1,5 +1,7 @@
 //! Dispatch from a resource kind to the validation and the limit of its feature.
 
+use serde_json::{Map, Value};
+
 use crate::{
     access::role,
     alerts, artifacts, authorizers, configurations,
@@ -7,12 +9,34 @@ use crate::{
     ids::Name,
     json::JsonObject,
     policy, profiles, provisioning,
-    resource::{InvalidField, Kind, ResourceRef, Spec, setting},
+    resource::{InvalidField, Kind, ObjectSchema, ResourceRef, Spec, setting},
     rollouts, rules, sinks, sites, streams,
     users::{session, token, user},
 };
 
 impl Kind {
+    /// Returns the fields of the spec, if the kind declares them.
+    pub(super) fn schema(self) -> Option<&'static ObjectSchema> {
+        const SCHEMAS: [(Kind, &ObjectSchema); 3] = [
+            (Kind::Channel, &alerts::channel_fields::CHANNEL),
+            (Kind::Rollout, &rollouts::fields::ROLLOUT),
+            (Kind::Sink, &sinks::spec::fields::SINK),
+        ];
+        SCHEMAS
+            .into_iter()
+            .find_map(|(kind, schema)| (kind == self).then_some(schema))
+    }
+
+    /// Returns the JSON Schemas of the spec and its parts, by name. Empty unless the kind declares
+    /// its fields.
+    pub fn json_schemas(self) -> Map<String, Value> {
+        let mut schemas = Map::new();
+        if let Some(schema) = self.schema() {
+            schema.describe(&mut schemas);
+        }
+        schemas
+    }
+
     /// Returns the limit on resources of this kind, if it has its own.
     pub(super) fn max_count(self) -> Option<usize> {
         const LIMITS: [(Kind, usize); 7] = [

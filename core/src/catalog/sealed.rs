@@ -9,7 +9,7 @@ use super::change::{Change, Verb};
 use crate::{
     ids::Name,
     json::{Json, JsonObject, apply_merge_patch, members},
-    resource::{ChangeError, InvalidField, Kind, REDACTED_SECRET, Resource},
+    resource::{ChangeError, InvalidField, Kind, ObjectSchema, REDACTED_SECRET, Resource},
 };
 
 pub use crate::resource::is_plaintext;
@@ -24,29 +24,13 @@ pub trait Cipher {
 impl Kind {
     /// Returns the spec fields that determine where secrets are sent and which servers are trusted.
     /// [`encrypt_secrets`] encrypts the secrets of kinds that have such fields.
-    pub fn destination_fields(self) -> &'static [&'static str] {
-        const KINDS: &[(Kind, &[&str])] = &[
-            (Kind::Authorizer, &["type", "url", "ca"]),
-            (
-                Kind::Sink,
-                &[
-                    "type",
-                    "url",
-                    "brokers",
-                    "tls",
-                    "ca",
-                    "sasl",
-                    "region",
-                    "access_key_id",
-                ],
-            ),
-            (
-                Kind::Channel,
-                crate::alerts::channel_spec::DESTINATION_FIELDS,
-            ),
-        ];
-        let found = KINDS.iter().find(|(kind, _)| *kind == self);
-        found.map_or(&[], |(_, members)| members)
+    pub fn destination_fields(self) -> Vec<&'static str> {
+        if self == Self::Authorizer {
+            return vec!["type", "url", "ca"];
+        }
+        self.schema()
+            .map(ObjectSchema::destination_names)
+            .unwrap_or_default()
     }
 }
 
@@ -74,7 +58,8 @@ pub fn encrypt_secrets(
         let sealed = before.get(member)?.as_str()?;
         cipher.decrypt(&context(kind, name, member, &before), sealed)
     };
-    let moved = kind.destination_fields().iter().find(|member| {
+    let destinations = kind.destination_fields();
+    let moved = destinations.iter().find(|member| {
         if kind.secret_fields().contains(member) {
             let is_another = |plain| stored(member).as_deref() != Some(plain);
             let goes = said.get(member) == Some(&Json::Null) && before.get(member).is_some();
@@ -141,7 +126,7 @@ fn supplied_secret<'a>(said: &'a JsonObject, member: &str) -> Option<&'a str> {
 /// fields that are set count, which lets later releases add fields.
 fn context(kind: Kind, name: &Name, member: &str, spec: &JsonObject) -> String {
     let mut destination = JsonObject::default();
-    let open = kind.destination_fields().iter();
+    let open = kind.destination_fields().into_iter();
     for member in open.filter(|member| !kind.secret_fields().contains(member)) {
         if let Some(value) = spec.get(member) {
             destination.insert(member, value.clone());

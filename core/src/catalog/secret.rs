@@ -1,29 +1,27 @@
 //! Secret fields. They are stored hashed or encrypted, and displayed as `set`.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::LazyLock};
 
 use crate::{
+    alerts::channel_fields::CHANNEL,
     json::{Json, JsonObject, members, write_value},
     policy::versions,
     resource::{Kind, REDACTED_SECRET, STATUS_FIELD},
+    sinks::spec::fields::SINK,
 };
 
+static CHANNEL_SECRETS: LazyLock<Vec<&str>> = LazyLock::new(|| CHANNEL.secret_names());
+static SINK_SECRETS: LazyLock<Vec<&str>> = LazyLock::new(|| SINK.secret_names());
+
 impl Kind {
-    pub const fn secret_fields(self) -> &'static [&'static str] {
+    pub fn secret_fields(self) -> &'static [&'static str] {
         match self {
             Self::User => &["password"],
             Self::Token => &["secret", "signing_key"],
             Self::Session => &["csrf", "previous", "secret"],
             Self::Authority => &["key"],
-            Self::Channel => crate::alerts::channel_spec::SECRET_FIELDS,
-            Self::Sink => &[
-                "password",
-                "key",
-                "secret",
-                "authorization",
-                "secret_access_key",
-                "session_token",
-            ],
+            Self::Channel => CHANNEL_SECRETS.as_slice(),
+            Self::Sink => SINK_SECRETS.as_slice(),
             Self::Authorizer => &["authorization"],
             Self::Rule
             | Self::Artifact

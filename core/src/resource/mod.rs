@@ -5,8 +5,10 @@
 
 pub(crate) mod built_in;
 pub mod document;
+mod field;
 mod kind;
 mod rejected;
+mod schema;
 mod secret;
 pub(crate) mod setting;
 mod spec;
@@ -21,6 +23,8 @@ pub use store::{
     BYTES_MAX, CLOUD_AUTHOR, Catalog, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX,
 };
 
+pub(crate) use field::{Field, Keywords, Shape, keywords};
+pub(crate) use schema::ObjectSchema;
 pub(crate) use secret::{ENCRYPTED_PREFIX, check_hash};
 pub(crate) use spec::{ResourceRef, Spec};
 pub(crate) use store::{ConfigurationScope, Key, STATUS_FIELD, resource_bytes};

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{
     command_spec,
     definition::{Action, Firmware},
+    fields,
     spec::is_topic_level,
 };
 use crate::{
@@ -18,50 +19,19 @@ use crate::{
     topic::ShadowKind,
 };
 
-const ACTIONS: [&str; 7] = [
-    "configuration",
-    "job",
-    "command",
-    "shadow",
-    "renew_certificate",
-    "edit",
-    "firmware",
-];
 /// Maximum size of a job document, as in AWS.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
-const FIRMWARE_FIELDS: [&str; 3] = ["artifact", "download_origin", "certificate_file"];
-const FIRMWARE_FIELDS_SINCE_0_4: [&str; 6] = [
-    "component",
-    "url_lifetime",
-    "confirm_within",
-    "trust_status",
-    "force",
-    "supersede",
-];
 /// Long enough for a restart and a reconnect.
 const DEFAULT_CONFIRM_WITHIN: Duration = Duration::from_mins(5);
 
-/// Returns a part of a rollout's spec that release 0.3 cannot read.
-pub(crate) fn needs_0_4(spec: &str) -> Option<&'static str> {
-    if urls::has_lifetime_option(spec) {
-        return Some("expires_in");
-    }
-    let spec = members(spec).ok()?;
-    let firmware = spec
-        .get("action")?
-        .as_object()?
-        .get("firmware")?
-        .as_object()?;
-    FIRMWARE_FIELDS_SINCE_0_4
-        .into_iter()
-        .find(|field| firmware.get(field).is_some())
-}
-
 pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
-    spec.deny_unknown_fields(&ACTIONS)?;
+    spec.deny_unknown_fields(&fields::ACTION.names())?;
     let mut named = spec.fields().iter();
     let (Some((word, _)), None) = (named.next(), named.next()) else {
-        let detail = format!("requires exactly one of {}", ACTIONS.join(", "));
+        let detail = format!(
+            "requires exactly one of {}",
+            fields::ACTION.names().join(", ")
+        );
         return Err(InvalidField::new("/spec/action", detail));
     };
     let action = spec.required(word, Spec::object)?;
@@ -82,7 +52,7 @@ pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, Invalid
 }
 
 fn configuration(spec: &Spec<'_>) -> Result<Action, InvalidField> {
-    spec.deny_unknown_fields(&["name", "version"])?;
+    spec.deny_unknown_fields(&fields::CONFIGURATION.names())?;
     let name = spec.required("name", Spec::name)?;
     let version = spec.required("version", Spec::text)?.parse::<Version>();
     let version = version.map_err(|error| spec.error("version", error.to_string()))?;
@@ -90,7 +60,7 @@ fn configuration(spec: &Spec<'_>) -> Result<Action, InvalidField> {
 }
 
 fn job(spec: &Spec<'_>) -> Result<Action, InvalidField> {
-    spec.deny_unknown_fields(&["document", "namespace"])?;
+    spec.deny_unknown_fields(&fields::JOB.names())?;
     let wrong = |detail: String| spec.error("document", detail);
     let said = match spec.fields().get("document") {
         // The AWS API sends and returns the document as a string.
@@ -139,7 +109,7 @@ fn download_url(spec: &Spec<'_>, artifact: &Name) -> Result<Option<String>, Inva
 }
 
 fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
-    spec.deny_unknown_fields(&[&FIRMWARE_FIELDS[..], &FIRMWARE_FIELDS_SINCE_0_4[..]].concat())?;
+    spec.deny_unknown_fields(&fields::FIRMWARE.names())?;
     let name = spec.required("artifact", Spec::name)?;
     let url = download_url(spec, &name)?;
     let component = spec.name("component")?;
@@ -190,7 +160,7 @@ fn command(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
 }
 
 fn shadow(spec: &Spec<'_>) -> Result<Action, InvalidField> {
-    spec.deny_unknown_fields(&["name", "desired"])?;
+    spec.deny_unknown_fields(&fields::SHADOW.names())?;
     let name = spec.text("name")?.map(ShadowName::parse).transpose();
     let name = name.map_err(|error| spec.error("name", error.to_string()))?;
     let desired = spec.required("desired", Spec::object)?.fields();

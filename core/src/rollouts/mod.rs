@@ -16,6 +16,7 @@ mod eligibility;
 pub mod execution;
 mod execution_record;
 mod execution_status;
+pub(crate) mod fields;
 mod files;
 mod forward;
 mod goal;
@@ -55,7 +56,6 @@ use crate::{
     time::Timestamp,
 };
 
-pub(crate) use action_spec::needs_0_4;
 pub use canaries::Canaries;
 pub use definition::{
     AbortRule, Action, Definition, Failure, Gate, OfflineLimit, Retries, Size, Stage, Targets,

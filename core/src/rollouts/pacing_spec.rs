@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{
     definition::{AbortRule, Failure, Gate, OfflineLimit, Retries, Size, Stage},
     execution_status::Status,
+    fields,
     rate::{Growth, Rate},
     schedule::{DAYS, Schedule, Window},
     status::Cancel,
@@ -15,17 +16,22 @@ use crate::{
     resource::{InvalidField, Spec},
 };
 
-const STAGES_MAX: usize = 20;
-const RULES_MAX: usize = 10;
-const WINDOWS_MAX: usize = 50;
+pub(super) const STAGES_MAX: usize = 20;
+pub(super) const RULES_MAX: usize = 10;
+pub(super) const WINDOWS_MAX: usize = 50;
 /// Same limit as in AWS.
 const RETRIES_MAX: u8 = 10;
+pub(super) const AT_END: [(&str, Cancel); 3] = [
+    ("stop", Cancel::Waiting),
+    ("cancel", Cancel::Queued),
+    ("force_cancel", Cancel::All),
+];
 
 pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, InvalidField> {
     let said = spec.objects("stages", STAGES_MAX)?;
     let mut stages: Vec<Stage> = Vec::new();
     for (number, stage) in (1..).zip(&said) {
-        stage.deny_unknown_fields(&["size", "gate"])?;
+        stage.deny_unknown_fields(&fields::STAGE.names())?;
         let size = size(stage)?;
         if (size == Size::All) != (number == said.len()) {
             let detail = "the last stage, and only the last stage, must have the size `100%`";
@@ -66,20 +72,11 @@ fn size(stage: &Spec<'_>) -> Result<Size, InvalidField> {
 }
 
 fn gate(spec: &Spec<'_>) -> Result<Gate, InvalidField> {
-    spec.deny_unknown_fields(&[
-        "min_succeeded",
-        "max_failed",
-        "wait",
-        "not_before",
-        "offline",
-        "alerts",
-        "webhook",
-        "approval",
-    ])?;
+    spec.deny_unknown_fields(&fields::GATE.names())?;
     let max_failed = percent(spec, "max_failed")?;
     let the_others = 100.0 - max_failed.unwrap_or(0.0);
     let offline = spec.object("offline")?.map(|offline| {
-        offline.deny_unknown_fields(&["query", "max"])?;
+        offline.deny_unknown_fields(&fields::OFFLINE_LIMIT.names())?;
         Ok(OfflineLimit {
             query: offline.required("query", query)?,
             max: offline.required("max", percent)?,
@@ -136,7 +133,7 @@ pub(crate) fn abort(spec: &Spec<'_>) -> Result<Vec<AbortRule>, InvalidField> {
     let failures = [&[("any", Failure::Any)], &only[..]].concat();
     let rules = spec.objects("abort", RULES_MAX)?;
     let rules = rules.iter().map(|rule| {
-        rule.deny_unknown_fields(&["failure", "threshold", "min_finished"])?;
+        rule.deny_unknown_fields(&fields::ABORT_RULE.names())?;
         Ok(AbortRule {
             failure: rule.choice("failure", &failures)?.unwrap_or(Failure::Any),
             threshold: rule.required("threshold", positive_percent)?,
@@ -176,28 +173,23 @@ pub(crate) fn schedule(spec: &Spec<'_>) -> Result<Schedule, InvalidField> {
     let Some(spec) = spec.object("schedule")? else {
         return Ok(Schedule::default());
     };
-    spec.deny_unknown_fields(&["start", "end", "at_end", "windows", "time_zone"])?;
+    spec.deny_unknown_fields(&fields::SCHEDULE.names())?;
     let (start, end) = (spec.timestamp("start")?, spec.timestamp("end")?);
     if end.is_some() && end <= start {
         return Err(spec.error("end", "must be after `start`"));
     }
-    let ends = [
-        ("stop", Cancel::Waiting),
-        ("cancel", Cancel::Queued),
-        ("force_cancel", Cancel::All),
-    ];
     let windows = spec.objects("windows", WINDOWS_MAX)?;
     Ok(Schedule {
         start,
         end,
-        at_end: spec.choice("at_end", &ends)?.unwrap_or_default(),
+        at_end: spec.choice("at_end", &AT_END)?.unwrap_or_default(),
         windows: windows.iter().map(window).collect::<Result<_, _>>()?,
         zone: spec.time_zone()?,
     })
 }
 
 fn window(spec: &Spec<'_>) -> Result<Window, InvalidField> {
-    spec.deny_unknown_fields(&["days", "start", "duration"])?;
+    spec.deny_unknown_fields(&fields::WINDOW.names())?;
     if spec.fields().get("days").is_some() {
         spec.check_keywords("days", &DAYS)?;
     }

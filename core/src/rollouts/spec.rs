@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{
     Hold, Rollout, action_spec,
     definition::{Action, Definition, Targets},
+    fields,
     files::{self, Availability, JobFiles},
     pacing_spec,
     status::{RolloutControl, RolloutOperation, State, Status},
@@ -25,8 +26,8 @@ const ROLLOUTS_MAX: usize = 2_000;
 /// Same limit as for AWS job IDs.
 const NAME_BYTES_MAX: usize = 64;
 /// Maximum number of explicitly listed devices.
-const DEVICES_MAX: usize = 2_000;
-const GROUPS_MAX: usize = 100;
+pub(super) const DEVICES_MAX: usize = 2_000;
+pub(super) const GROUPS_MAX: usize = 100;
 /// Default expiry of a command, so that a device that wakes up much later is not rebooted
 /// unexpectedly.
 const DEFAULT_COMMAND_EXPIRY: Duration = Duration::from_hours(24);
@@ -78,20 +79,7 @@ pub(crate) fn is_topic_level(name: &Name) -> bool {
 }
 
 fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, InvalidField> {
-    spec.deny_unknown_fields(&[
-        "description",
-        "targets",
-        "action",
-        "stages",
-        "rate",
-        "abort",
-        "timeout",
-        "expires",
-        "retries",
-        "schedule",
-        "draft",
-        "annotations",
-    ])?;
+    spec.deny_unknown_fields(&fields::ROLLOUT.names())?;
     spec.text_up_to("description", 4 << 10)?;
     spec.object("annotations")?;
     let targets = targets(&spec.required("targets", Spec::object)?)?;
@@ -116,7 +104,7 @@ fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, InvalidField> 
 }
 
 fn targets(spec: &Spec<'_>) -> Result<Targets, InvalidField> {
-    spec.deny_unknown_fields(&["query", "groups", "devices", "continuous"])?;
+    spec.deny_unknown_fields(&fields::TARGETS.names())?;
     let groups = spec.names("groups", GROUPS_MAX)?;
     let groups = groups.iter().map(|name| format!("group:\"{name}\""));
     let groups = groups.filter_map(|text| Query::parse(&text).ok());

@@ -2,16 +2,18 @@
 
 mod address;
 mod aws;
+pub(crate) mod fields;
 mod targets;
 
+use self::fields::{SINK, SPOOL};
 use super::definition::{
     Bridge, Format, OverflowPolicy, SecretText, Sink, SpoolLimits, Target, Tls,
 };
 use crate::{
     ids::Name,
-    json::Json,
+    json::{Json, JsonObject},
     quota::SINKS_MAX,
-    resource::{Catalog, InvalidField, Kind, Resource, STATUS_FIELD, Spec},
+    resource::{Catalog, InvalidField, Kind, Resource, STATUS_FIELD, Spec, keywords},
     text::parse_quantity,
     topic::{Filter, Limits},
 };
@@ -19,7 +21,6 @@ use crate::{
 /// Maximum streams, topics or mappings per sink.
 const LIST_MAX: usize = 64;
 const PEM_BYTES_MAX: usize = 24 << 10;
-const SPOOL_BYTES_DEFAULT: u64 = 1 << 30;
 const SPOOL_BYTES_MIN: u64 = 1 << 20;
 const SPOOL_BYTES_MAX: u64 = 1 << 40;
 const SIZES: [(&str, u64); 7] = [
@@ -34,27 +35,21 @@ const SIZES: [(&str, u64); 7] = [
 /// The topics that controllers publish on.
 const F2_TOPICS: [&str; 2] = ["stat/+/+/+/+", "tele/+/+/+/+"];
 
-const COMMON_FIELDS: [&str; 8] = [
-    "type",
-    "description",
-    "paused",
-    "spool",
-    "tls",
-    "ca",
-    "certificate",
-    "key",
+const OVERFLOW_POLICIES: [(&str, OverflowPolicy); 2] = [
+    ("drop_oldest", OverflowPolicy::DropOldest),
+    ("drop_newest", OverflowPolicy::DropNewest),
 ];
 
 /// Parses the type-specific fields. Also returns whether the sink uses TLS.
 type TargetParser = fn(&Spec<'_>) -> Result<(Target, bool), InvalidField>;
 
-const TYPES: [(&str, (&[&str], TargetParser)); 6] = [
-    ("kafka", (&targets::KAFKA_FIELDS, targets::kafka)),
-    ("postgres", (&targets::POSTGRES_FIELDS, targets::postgres)),
-    ("webhook", (&targets::WEBHOOK_FIELDS, targets::webhook)),
-    ("mqtt", (&targets::MQTT_FIELDS, targets::mqtt)),
-    ("lambda", (&aws::FIELDS, aws::lambda)),
-    ("sqs", (&aws::FIELDS, aws::sqs)),
+const TYPES: [(&str, TargetParser); 6] = [
+    ("kafka", targets::kafka),
+    ("postgres", targets::postgres),
+    ("webhook", targets::webhook),
+    ("mqtt", targets::mqtt),
+    ("lambda", aws::lambda),
+    ("sqs", aws::sqs),
 ];
 
 impl Sink {
@@ -79,44 +74,35 @@ impl Catalog {
     }
 }
 
-/// Names the part of a spec or merge patch that release 0.3 cannot read.
-pub(crate) fn needs_0_4(spec: &str) -> Option<&'static str> {
-    let spec = crate::json::members(spec).ok()?;
-    let text = |field: &str| spec.get(field).and_then(Json::as_str);
-    if matches!(text("type"), Some("lambda" | "sqs")) {
-        return Some("a sink that calls AWS");
+/// Rejects the fields that the sink's type does not have, and returns the parser of that type.
+fn target_parser(spec: &Spec<'_>) -> Result<TargetParser, InvalidField> {
+    let mut known = SINK.names();
+    known.sort_unstable();
+    spec.deny_unknown_fields(&known)?;
+    let parser = spec.choice("type", &TYPES)?.ok_or_else(|| {
+        let types = keywords(&TYPES).join(", ");
+        spec.error("type", format!("is required: one of {types}"))
+    })?;
+
+    let common = SINK.common_names();
+    let specific = SINK.specific_names(spec);
+    known.retain(|name| !common.contains(name) && !specific.contains(name));
+    if let Some(name) = known.iter().find(|name| spec.fields().get(name).is_some()) {
+        let detail = format!(
+            "does not apply to a sink of this type, whose fields are {}",
+            specific.join(", ")
+        );
+        return Err(spec.error(name, detail));
     }
-    if text("format") == Some("plain") {
-        return Some("the format `plain`");
-    }
-    ["compression", "mqtt_version"]
-        .into_iter()
-        .find(|field| spec.get(field).is_some())
+    Ok(parser)
 }
 
 pub(crate) fn read(spec: &Spec<'_>) -> Result<Sink, InvalidField> {
-    let own = TYPES.iter().flat_map(|(_, (members, _))| *members);
-    let mut all: Vec<&str> = COMMON_FIELDS.iter().chain(own).copied().collect();
-    all.sort_unstable();
-    all.dedup();
-    spec.deny_unknown_fields(&all)?;
-    let (own, reader) = spec.choice("type", &TYPES)?.ok_or_else(|| {
-        spec.error(
-            "type",
-            "is required: one of kafka, postgres, webhook, mqtt, lambda, sqs",
-        )
-    })?;
-    let is_foreign = |member: &&str| !COMMON_FIELDS.contains(member) && !own.contains(member);
-    let mut said = spec.fields().iter().map(|(member, _)| member.as_ref());
-    if let Some(member) = said.find(is_foreign) {
-        let detail = format!(
-            "does not apply to a sink of this type, whose fields are {}",
-            own.join(", ")
-        );
-        return Err(spec.error(member, detail));
-    }
-    spec.text("description")?;
-    let (target, has_tls) = reader(spec)?;
+    let parser = target_parser(spec)?;
+    let complete = SINK.complete(spec)?;
+    let spec = &spec.with(&complete);
+
+    let (target, has_tls) = parser(spec)?;
     Ok(Sink {
         streams: parse_one_or_many(spec, "streams", |name| match name {
             "*" => Ok(name.to_owned()),
@@ -191,28 +177,24 @@ fn topics(spec: &Spec<'_>, target: &Target) -> Result<Vec<Filter>, InvalidField>
 }
 
 fn spool(spec: &Spec<'_>) -> Result<SpoolLimits, InvalidField> {
-    let mut limits = SpoolLimits {
-        bytes_max: SPOOL_BYTES_DEFAULT,
-        when_full: OverflowPolicy::DropOldest,
-    };
-    let Some(spool) = spec.object("spool")? else {
-        return Ok(limits);
-    };
-    spool.deny_unknown_fields(&["size", "when_full"])?;
-    if let Some(size) = spool.fields().get("size") {
-        let bytes = size.as_str().and_then(|size| parse_quantity(size, &SIZES));
-        limits.bytes_max = bytes
-            .filter(|bytes| (SPOOL_BYTES_MIN..=SPOOL_BYTES_MAX).contains(bytes))
-            .ok_or_else(|| spool.error("size", "must be like `512MiB`, from `1MiB` to `1TiB`"))?;
-    }
-    let choices = [
-        ("drop_oldest", OverflowPolicy::DropOldest),
-        ("drop_newest", OverflowPolicy::DropNewest),
-    ];
-    limits.when_full = spool
-        .choice("when_full", &choices)?
-        .unwrap_or(limits.when_full);
-    Ok(limits)
+    let empty = JsonObject::default();
+    let spool = spec.object("spool")?.unwrap_or_else(|| spec.with(&empty));
+    spool.deny_unknown_fields(&SPOOL.names())?;
+    let complete = SPOOL.complete(&spool)?;
+    let spool = spool.with(&complete);
+
+    let size = complete.get("size").and_then(Json::as_str);
+    let bytes_max = size
+        .and_then(|size| parse_quantity(size, &SIZES))
+        .filter(|bytes| (SPOOL_BYTES_MIN..=SPOOL_BYTES_MAX).contains(bytes))
+        .ok_or_else(|| spool.error("size", "must be like `512MiB`, from `1MiB` to `1TiB`"))?;
+    let when_full = spool.required("when_full", |spool, name| {
+        spool.choice(name, &OVERFLOW_POLICIES)
+    })?;
+    Ok(SpoolLimits {
+        bytes_max,
+        when_full,
+    })
 }
 
 fn tls(spec: &Spec<'_>, is_on: bool) -> Result<Option<Tls>, InvalidField> {

@@ -281,3 +281,39 @@ fn a_stored_secret_is_not_sent_elsewhere() {
     world.decide(&late.unwrap()).unwrap();
     assert_eq!(world.decrypted(), Err("secret"));
 }
+
+/// A change of these lists leaves a secret unencrypted, or makes a stored one undecryptable.
+#[test]
+fn declared_secrets_and_destinations_match_the_stored_format() {
+    let sorted = |names: &[&str]| {
+        let mut names = names.to_vec();
+        names.sort_unstable();
+        names.join(" ")
+    };
+    for (kind, secrets, destinations) in [
+        (
+            Kind::Sink,
+            "authorization key password secret secret_access_key session_token",
+            "access_key_id brokers ca region sasl tls type url",
+        ),
+        (
+            Kind::Channel,
+            "authorization password secret token webhook_url",
+            "base_url ca host port tls type url webhook_url",
+        ),
+    ] {
+        assert_eq!(sorted(kind.secret_fields()), secrets);
+        assert_eq!(sorted(&kind.destination_fields()), destinations);
+    }
+}
+
+#[test]
+fn declared_defaults_and_ranges_apply() {
+    let hook = sink(HOOK);
+    assert_eq!(hook.spool.bytes_max, 1 << 30);
+    assert!(matches!(hook.target, Target::Webhook(webhook) if webhook.attempts == 10));
+
+    let spec = r#"{"type":"webhook","url":"https://a","attempts":101}"#;
+    let (_, detail) = fault(Fixture::default().put(Kind::Sink, "s", spec));
+    assert_eq!(detail, "must be a whole number from 1 to 100");
+}

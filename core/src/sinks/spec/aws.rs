@@ -2,22 +2,12 @@
 
 use super::{
     address::url,
-    targets::{attempts, explicit_tls, tls_of_scheme},
+    targets::{explicit_tls, tls_of_scheme},
 };
 use crate::{
     resource::{InvalidField, Spec, is_plaintext},
     sinks::definition::{AwsService, AwsTarget, SecretText, Target, Webhook, WebhookProtocol},
 };
-
-pub(super) const FIELDS: [&str; 7] = [
-    "region",
-    "access_key_id",
-    "secret_access_key",
-    "session_token",
-    "resource",
-    "url",
-    "attempts",
-];
 
 pub(super) fn lambda(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     read(spec, AwsService::Lambda)
@@ -58,7 +48,7 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
         url,
         secret: None,
         authorization: None,
-        attempts: attempts(spec)?,
+        attempts: spec.required("attempts", Spec::declared_integer)?,
         protocol: WebhookProtocol::Aws(Box::new(target)),
     };
     Ok((Target::Webhook(webhook), has_tls))

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::{
     LIST_MAX,
     address::{Url, address, percent_decode, url},
+    fields::{IDS, MAPPING},
     filter, parse_one_or_many,
 };
 use crate::{
@@ -20,59 +21,17 @@ use crate::{
     },
 };
 
-pub(crate) const KAFKA_FIELDS: [&str; 12] = [
-    "brokers",
-    "topic",
-    "partitions",
-    "replicas",
-    "compression",
-    "format",
-    "ids",
-    "sasl",
-    "username",
-    "password",
-    "streams",
-    "topics",
-];
-pub(crate) const POSTGRES_FIELDS: [&str; 9] = [
-    "url",
-    "username",
-    "password",
-    "schema",
-    "format",
-    "ids",
-    "retention",
-    "compress_after",
-    "streams",
-];
-pub(crate) const WEBHOOK_FIELDS: [&str; 7] = [
-    "url",
-    "format",
-    "secret",
-    "authorization",
-    "attempts",
-    "streams",
-    "topics",
-];
-pub(crate) const MQTT_FIELDS: [&str; 7] = [
-    "url",
-    "mqtt_version",
-    "client_id",
-    "username",
-    "password",
-    "out",
-    "in",
-];
-
-const FORMATS: [(&str, Format); 5] = [
+pub(super) const FORMATS: [(&str, Format); 5] = [
     ("umbel", Format::Umbel),
     ("f2-processed", Format::F2Processed),
     ("f2-raw", Format::F2Raw),
     ("cloudevents", Format::CloudEvents),
     ("plain", Format::Plain),
 ];
-const CODECS: [&str; 4] = ["none", "gzip", "snappy", "lz4"];
-const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
+pub(super) const CODECS: [&str; 4] = ["none", "gzip", "snappy", "lz4"];
+pub(super) const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
+pub(super) const MQTT_VERSIONS: [(&str, MqttVersion); 2] =
+    [("5", MqttVersion::V5), ("3.1.1", MqttVersion::V311)];
 const DAY: Duration = Duration::from_hours(24);
 
 pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
@@ -88,8 +47,7 @@ pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
             "is required, like `[kafka-1:9092, kafka-2:9092]`",
         ));
     }
-    let topic = spec.text_up_to("topic", 249)?;
-    let topic = topic.ok_or_else(|| spec.error("topic", "is required"))?;
+    let topic = spec.required("topic", Spec::text)?;
     let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if !topic.bytes().all(is_letter) || [".", ".."].contains(&topic) {
         return Err(spec.error(
@@ -102,8 +60,8 @@ pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     let kafka = Kafka {
         brokers,
         topic: topic.to_owned(),
-        partitions: spec.integer("partitions", 1..=1024)?.unwrap_or(6),
-        replicas: spec.integer("replicas", 1..=16)?,
+        partitions: spec.required("partitions", Spec::declared_integer)?,
+        replicas: spec.declared_integer("replicas")?,
         format,
         compression: compression(spec, format)?,
         ids: ids(spec, format)?.unwrap_or_default(),
@@ -146,7 +104,7 @@ fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, InvalidFie
         },
         (Some(ids), true) => ids,
     };
-    ids.deny_unknown_fields(&["devices", "datapoints"])?;
+    ids.deny_unknown_fields(&IDS.names())?;
     let numbers = |member| -> Result<BTreeMap<String, i32>, InvalidField> {
         let Some(all) = ids.object(member)? else {
             return Ok(BTreeMap::new());
@@ -182,7 +140,7 @@ pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> 
     };
     let usual = is_tls_default(spec, std::slice::from_ref(&url.address));
     let database = percent_decode(url.path).filter(|name| !name.is_empty());
-    let schema = spec.text_up_to("schema", 63)?.unwrap_or("umbel");
+    let schema = spec.required("schema", Spec::text)?;
     let is_letter = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
     if !schema.bytes().all(is_letter) || schema.starts_with("pg_") {
         let detail =
@@ -203,7 +161,7 @@ pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> 
         schema: schema.to_owned(),
         ids: ids(spec, format.unwrap_or(Format::Umbel))?,
         retention: days(spec, "retention")?,
-        compress_after: days(spec, "compress_after")?.unwrap_or(DAY * 7),
+        compress_after: spec.required("compress_after", days)?,
     };
     Ok((Target::Postgres(postgres), has_tls.unwrap_or(usual)))
 }
@@ -246,17 +204,13 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
         url: url.whole.to_owned(),
         secret: secret(spec, "secret")?,
         authorization,
-        attempts: attempts(spec)?,
+        attempts: spec.required("attempts", Spec::declared_integer)?,
         protocol,
     };
     Ok((
         Target::Webhook(webhook),
         tls_of_scheme(spec, &url, "https")?,
     ))
-}
-
-pub(super) fn attempts(spec: &Spec<'_>) -> Result<u32, InvalidField> {
-    Ok(spec.integer("attempts", 1..=100)?.unwrap_or(10))
 }
 
 pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
@@ -267,7 +221,7 @@ pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     let has_tls = tls_of_scheme(spec, &url, "mqtts")?;
     let bridge = Bridge {
         version: mqtt_version(spec)?,
-        client_id: spec.text_up_to("client_id", 100)?.map(str::to_owned),
+        client_id: spec.text("client_id")?.map(str::to_owned),
         username: username(spec, &url)?,
         password: secret(spec, "password")?,
         outbound: mappings(spec, "out")?,
@@ -299,10 +253,9 @@ fn mqtt_version(spec: &Spec<'_>) -> Result<MqttVersion, InvalidField> {
     {
         return Ok(MqttVersion::V5);
     }
-    let versions = [("5", MqttVersion::V5), ("3.1.1", MqttVersion::V311)];
-    Ok(spec
-        .choice("mqtt_version", &versions)?
-        .unwrap_or(MqttVersion::V5))
+    spec.required("mqtt_version", |spec, name| {
+        spec.choice(name, &MQTT_VERSIONS)
+    })
 }
 
 /// Finds an inbound filter that matches a remote topic of an outbound mapping.
@@ -316,7 +269,7 @@ fn echoing_filter(bridge: &Bridge) -> Option<&str> {
 
 fn mappings(spec: &Spec<'_>, member: &str) -> Result<Vec<Mapping>, InvalidField> {
     let read = |one: Spec<'_>| {
-        one.deny_unknown_fields(&["filter", "strip", "prefix"])?;
+        one.deny_unknown_fields(&MAPPING.names())?;
         let said = one.text("filter")?;
         let said = said.ok_or_else(|| one.error("filter", "is required"))?;
         let filter = filter(said).map_err(|detail| one.error("filter", detail))?;

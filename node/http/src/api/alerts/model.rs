@@ -1,4 +1,4 @@
-//! API models of alerts and deliveries, and the schemas of rules, channels and silences.
+//! API models of alerts and deliveries, and the schemas of rules and silences.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -295,110 +295,6 @@ pub(crate) struct AlertRuleSpec {
     /// For `sink` and `site`: the maximum lag. Default: 10 minutes for `sink`, 1 hour for `site`.
     #[schema(required = false, example = "10m")]
     max_lag: String,
-}
-
-/// A destination for notifications. Fields that do not apply to the `type` are rejected. Secrets are shown as `set`.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[expect(
-    dead_code,
-    clippy::struct_excessive_bools,
-    reason = "describes what core checks"
-)]
-pub(crate) struct ChannelSpec {
-    /// The type of destination.
-    #[schema(pattern = "^(webhook|slack|telegram|email|mqtt)$", example = "webhook")]
-    r#type: String,
-    /// A free-text description.
-    #[schema(required = false, min_length = 1, max_length = 1024)]
-    description: String,
-    /// The URL at which recipients reach the console.
-    #[schema(required = false, example = "https://umbel.example.com:8444")]
-    console_url: String,
-    /// The minimum severity of the alerts that the channel receives.
-    #[schema(
-        required = false,
-        default = "info",
-        pattern = "^(info|warning|critical)$"
-    )]
-    min_severity: String,
-    /// Whether the channel receives only the alerts of rules that name it.
-    #[schema(required = false, default = false)]
-    only_named: bool,
-    /// How long a notification waits so that others can be batched into the same message.
-    #[schema(required = false, default = "1s")]
-    group_wait: String,
-    /// The interval of reminders for unacknowledged alerts, or `never`.
-    #[schema(required = false, default = "4h")]
-    repeat: String,
-    /// Maximum number of messages per hour. Further notifications are delayed and batched.
-    #[schema(required = false, minimum = 1, maximum = 3600, default = 30)]
-    max_per_hour: u32,
-    /// Whether to send a notification when an alert resolves.
-    #[schema(required = false, default = true)]
-    send_resolved: bool,
-    /// Whether the channel is disabled.
-    #[schema(required = false, default = false)]
-    disabled: bool,
-    /// For `webhook`: the URL that receives the JSON POST requests.
-    #[schema(required = false, example = "https://example.com/hook")]
-    url: String,
-    /// For `webhook`: the key that signs requests, as in Standard Webhooks. Secret.
-    #[schema(required = false, nullable = true)]
-    secret: String,
-    /// For `webhook`: the value of the `Authorization` header. Secret.
-    #[schema(required = false, nullable = true)]
-    authorization: String,
-    /// For `slack`: the URL of the incoming webhook. For `webhook`: use it instead of `url` if the URL contains a token. Secret.
-    #[schema(required = false, nullable = true)]
-    webhook_url: String,
-    /// For `telegram`: the bot token. Secret.
-    #[schema(required = false, nullable = true)]
-    token: String,
-    /// For `telegram`: the chat ID, or `@name`.
-    #[schema(required = false)]
-    chat_id: Value,
-    /// For `telegram`: the base URL of the Bot API.
-    #[schema(required = false, default = "https://api.telegram.org")]
-    base_url: String,
-    /// For `telegram`: the camera notifications to send. Use `false` for none, or switches for `motion`, `person`, `sound` and
-    /// `connection`. Default: all except `sound`, or none with `only_named`.
-    #[schema(required = false, example = json!({"sound": true}))]
-    cameras: Value,
-    /// Whether to allow unencrypted `http://` to another machine.
-    #[schema(required = false, default = false)]
-    allow_http: bool,
-    /// The CA certificate that verifies the server, as PEM.
-    #[schema(required = false, max_length = 16384)]
-    ca: String,
-    /// For `email`: the mail server.
-    #[schema(required = false, example = "smtp.example.com")]
-    host: String,
-    /// For `email`: the port. Default: 587, 465 or 25, depending on `tls`.
-    #[schema(required = false, minimum = 1, maximum = 65535)]
-    port: u16,
-    /// For `email`: the TLS mode.
-    #[schema(
-        required = false,
-        default = "starttls",
-        pattern = "^(starttls|implicit|none)$"
-    )]
-    tls: String,
-    /// For `email`: the user name.
-    #[schema(required = false)]
-    username: String,
-    /// For `email`: the password. Secret.
-    #[schema(required = false, nullable = true)]
-    password: String,
-    /// For `email`: the sender.
-    #[schema(required = false, example = "umbel@example.com")]
-    from: String,
-    /// For `email`: one recipient or a list of recipients.
-    #[schema(required = false, example = json!(["ops@example.com"]))]
-    to: Value,
-    /// For `mqtt`: the topic to publish to on this cluster.
-    #[schema(required = false, example = "alerts/ops")]
-    topic: String,
 }
 
 /// A period in which notifications are suppressed, or in which some devices are in maintenance.

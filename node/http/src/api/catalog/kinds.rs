@@ -12,14 +12,8 @@ use super::{
     settings::SettingSpec,
 };
 use crate::api::{
-    alerts::model,
-    artifacts::ArtifactSpec,
-    authorizers::AuthorizerSpec,
-    profiles::model::ProfileSpec,
-    rollouts::model::{CommandSpec, RolloutSpec},
-    routes::Schemas,
-    rules::RuleSpec,
-    sinks::model::SinkSpec,
+    alerts::model, artifacts::ArtifactSpec, authorizers::AuthorizerSpec,
+    profiles::model::ProfileSpec, rollouts::model::CommandSpec, routes::Schemas, rules::RuleSpec,
     streams::model::StreamSpec,
 };
 
@@ -39,7 +33,7 @@ pub(crate) fn specialize(part: &Value, kind: Kind) -> Value {
     serde_json::from_str(&text).expect("only a name changed")
 }
 
-/// Returns the schemas of a kind's spec.
+/// Returns the schemas of a kind's spec, unless [`Kind::json_schemas`] has them.
 pub(crate) fn spec(kind: Kind) -> Schemas {
     fn with_parts<T: ToSchema + PartialSchema>() -> Schemas {
         let mut schemas = vec![(T::name().into_owned(), T::schema())];
@@ -51,9 +45,7 @@ pub(crate) fn spec(kind: Kind) -> Schemas {
         Kind::Authorizer => with_parts::<AuthorizerSpec>(),
         Kind::Rule => with_parts::<RuleSpec>(),
         Kind::Site => with_parts::<SiteSpec>(),
-        Kind::Sink => with_parts::<SinkSpec>(),
         Kind::AlertRule => with_parts::<model::AlertRuleSpec>(),
-        Kind::Channel => with_parts::<model::ChannelSpec>(),
         Kind::Silence => with_parts::<model::SilenceSpec>(),
         Kind::Group => with_parts::<GroupSpec>(),
         Kind::Policy => with_parts::<PolicySpec>(),
@@ -69,6 +61,6 @@ pub(crate) fn spec(kind: Kind) -> Schemas {
         Kind::Type => with_parts::<TypeSpec>(),
         Kind::Configuration => with_parts::<ConfigurationSpec>(),
         Kind::Command => with_parts::<CommandSpec>(),
-        Kind::Rollout => with_parts::<RolloutSpec>(),
+        Kind::Channel | Kind::Rollout | Kind::Sink => Vec::new(),
     }
 }

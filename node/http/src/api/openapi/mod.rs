@@ -119,6 +119,10 @@ fn describe(
         serde_json::from_value(description).expect("the pair that was just serialized");
     let spec = kind.into_iter().flat_map(catalog::kinds::spec);
     schemas.extend(spec.map(|(name, schema)| (name, json(&schema))));
+    schemas.extend(
+        kind.into_iter()
+            .flat_map(umbel_core::catalog::Kind::json_schemas),
+    );
     (operation, schemas)
 }
 

@@ -15,49 +15,6 @@ use umbel_core::{
 use umbel_services::time::Moment;
 use utoipa::ToSchema;
 
-/// One action applied to many devices in stages. The manual describes the fields of each part.
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[expect(dead_code, reason = "describes what core checks")]
-pub(crate) struct RolloutSpec {
-    /// A free-text description.
-    #[schema(required = false, min_length = 1, max_length = 4096)]
-    description: String,
-    /// The target devices: `query`, `groups` or `devices`. `continuous` also includes devices that match later.
-    #[schema(value_type = Object, example = json!({"query": "type:camera"}))]
-    targets: Value,
-    /// The action: one of `configuration`, `job`, `firmware`, `command`, `shadow`, `renew_certificate` or `edit`.
-    #[schema(value_type = Object, example = json!({"command": {"name": "reboot"}}))]
-    action: Value,
-    /// The stages. Each has a `size`, and a `gate` that is checked before it starts.
-    #[schema(required = false, value_type = Vec<Object>, max_items = 20, example = json!([{"size": 10}, {"size": "100%"}]))]
-    stages: Value,
-    /// The rate limit, such as `{"per_minute": 6000}`, optionally with `exponential`. Or `unlimited`.
-    #[schema(required = false)]
-    rate: Value,
-    /// Abort rules, each with `threshold`, `min_finished` and `failure`.
-    #[schema(required = false, value_type = Vec<Object>, max_items = 10)]
-    abort: Value,
-    /// Maximum time for a device to finish after it starts.
-    #[schema(required = false, example = "10m")]
-    timeout: String,
-    /// Maximum time for a device to start.
-    #[schema(required = false, example = "1d")]
-    expires: String,
-    /// Number of retries of a job or command: one number, or one each for `failed` and `timed_out`.
-    #[schema(required = false)]
-    retries: Value,
-    /// The schedule: `start`, `end`, `at_end`, `windows` and `time_zone`.
-    #[schema(required = false, value_type = Object)]
-    schedule: Value,
-    /// Whether the rollout waits for a manual start.
-    #[schema(required = false, default = false)]
-    draft: bool,
-    /// Free-form data for tools.
-    #[schema(required = false, value_type = Object)]
-    annotations: Value,
-}
-
 /// A stored command. Umbel sends its payload when a command has this name and no payload of its own.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
