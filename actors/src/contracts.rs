@@ -7,7 +7,7 @@ use umbel_core::{
     contracts::Contract,
     device::DeviceRecord,
     ids::{ClientId, DeviceId},
-    shadow::{Limits, ShadowKind},
+    shadow::{Limits, Section, Shadow, ShadowError, ShadowKind},
 };
 
 use crate::{fleet::LocalFleet, model::Refused, router::FleetRouter, shard::Shard};
@@ -32,6 +32,43 @@ impl LocalFleet {
 
     pub fn contract(&self, record: &DeviceRecord, kind: &ShadowKind) -> Option<Arc<Contract>> {
         self.common.contracts.load().get(record, kind)
+    }
+
+    /// Predicts whether the schema of the device's type accepts a change.
+    pub fn check_contract(
+        &self,
+        record: &DeviceRecord,
+        kind: &ShadowKind,
+        before: &Shadow,
+        after: &Shadow,
+    ) -> Result<(), ShadowError> {
+        let desired = |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
+        let is_configuration = self
+            .common
+            .config
+            .rules
+            .configuration
+            .is_config_shadow(kind);
+        let violation = self
+            .contract(record, kind)
+            .filter(|contract| !contract.only_warns)
+            .and_then(|contract| {
+                contract.validate(desired(before), desired(after), is_configuration)
+            });
+        violation.map_or(Ok(()), |violation| {
+            Err(ShadowError::violates_schema(
+                &violation.pointer,
+                &violation.detail,
+            ))
+        })
+    }
+
+    pub fn shadow_limits(&self) -> Limits {
+        self.common.config.rules.shadow
+    }
+
+    pub fn named_shadows_max(&self) -> usize {
+        self.common.config.named_shadows_max
     }
 }
 

@@ -22,6 +22,7 @@ pub mod device;
 pub mod escalation;
 pub mod events;
 pub mod groups;
+pub mod import;
 pub mod index;
 pub mod lists;
 pub mod overload;

@@ -94,16 +94,19 @@ impl CommandContext<'_> {
     /// Returns `None` unless the message announces a change and a sink or a rule selects it.
     pub(super) fn divert_to_log(&self, message: &mut Message) -> Option<LoggedMessage> {
         let common = &self.shard.common;
+        let is_imported = message.is_logged;
         let Some(consumers) = common.change_consumers.get() else {
             // Any rule may match once the rules are loaded. Sinks already get the live message.
             let is_starting = common.expects_change_consumers.load(Ordering::Acquire);
-            return (is_starting && is_change_message(message))
+            return (is_starting && !is_imported && is_change_message(message))
                 .then(|| LoggedMessage::new(message, vec![Consumer::Rules]));
         };
-        message.is_logged = is_change_message(message);
-        let matching = message
-            .is_logged
-            .then(|| consumers.matching(&message.topic))?;
+        let mut matching =
+            is_change_message(message).then(|| consumers.matching(&message.topic))?;
+        message.is_logged = true;
+        if is_imported {
+            matching.retain(|consumer| matches!(consumer, Consumer::Sink(_)));
+        }
         (!matching.is_empty()).then(|| LoggedMessage::new(message, matching))
     }
 }

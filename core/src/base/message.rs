@@ -58,7 +58,8 @@ pub struct Message {
     /// Set if a rule caused the message. Only shadow requests carry it to other nodes.
     #[serde(skip)]
     pub cause: Option<Arc<Cause>>,
-    /// Sinks and rules ignore this copy, because they get the message from the change log.
+    /// Sinks and rules ignore this copy, because they get the message from the change log. An import sets
+    /// this from the start: the source has already run its rules, so the log has the message only for sinks.
     #[serde(skip)]
     pub is_logged: bool,
 }

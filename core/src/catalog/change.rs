@@ -262,7 +262,7 @@ fn parse_mirrored(change: &Change, spec: &str) -> Result<JsonObject, ChangeError
 }
 
 /// Returns the user-written part of a spec, without status or version history.
-fn user_spec_of(kind: Kind, resource: &Resource) -> JsonObject {
+pub fn user_spec_of(kind: Kind, resource: &Resource) -> JsonObject {
     let stored = resource.user_spec();
     if kind == Kind::Policy {
         versions::document(&stored)

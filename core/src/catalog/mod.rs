@@ -27,6 +27,8 @@ pub use crate::resource::{
     REDACTED_SECRET, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX, document,
 };
 pub use cascade::cascading_deletes;
-pub use change::{Change, Conditions, Decision, Outcome, RevisionMatch, Verb, decide};
+pub use change::{
+    Change, Conditions, Decision, Outcome, RevisionMatch, Verb, decide, user_spec_of,
+};
 pub use dependents::DEPENDENTS_MAX;
 pub use indexes::may_attach;

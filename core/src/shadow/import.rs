@@ -1,13 +1,25 @@
 //! Takes over a shadow from AWS, with its version and timestamps.
 
-use super::{Limits, Shadow, ShadowError, request::Update};
+use super::{Limits, Section, Shadow, ShadowError, request::Update};
 use crate::{
     json::{self, Json, JsonObject},
     time::Timestamp,
 };
 
-/// Returns the shadow for a `GetThingShadow` response, or `None` if `current` already equals it. Versions never decrease, so a
-/// repeated import fails for a shadow that has overtaken its source.
+/// Validates a `GetThingShadow` response.
+pub fn read_imported(
+    payload: &[u8],
+    now: Timestamp,
+    limits: &Limits,
+) -> Result<Shadow, ShadowError> {
+    let root = json::read(payload, &limits.json)?;
+    replacement(&Shadow::default(), &root, now, limits)
+}
+
+/// Returns the shadow for a `GetThingShadow` response, or `None` if `current` already equals it.
+///
+/// The optional field `replaces` is the version that `current` must have, or 0 if it must not exist. Without that field, the
+/// response must have a higher version. The stored version always increases, because devices ignore older ones.
 pub(super) fn imported(
     current: &Shadow,
     payload: &[u8],
@@ -15,28 +27,41 @@ pub(super) fn imported(
     limits: &Limits,
 ) -> Result<Option<Shadow>, ShadowError> {
     let root = json::read(payload, &limits.json)?;
-    let version = integer(field(Some(&root), "version"))
+    let next = replacement(current, &root, now, limits)?;
+    let is_newer = integer(field(Some(&root), "version")) > Some(current.version());
+    let is_equal = current.exists()
+        && current.desired().map(Section::json) == next.desired().map(Section::json)
+        && current.reported().map(Section::json) == next.reported().map(Section::json);
+    if is_equal && !is_newer {
+        return Ok(None);
+    }
+
+    let may_replace = match integer(field(Some(&root), "replaces")) {
+        Some(0) => !current.exists(),
+        Some(version) => version == current.version(),
+        None => is_newer,
+    };
+    may_replace
+        .then_some(Some(next))
+        .ok_or_else(ShadowError::version_conflict)
+}
+
+fn replacement(
+    current: &Shadow,
+    root: &Json,
+    now: Timestamp,
+    limits: &Limits,
+) -> Result<Shadow, ShadowError> {
+    let version = integer(field(Some(root), "version"))
         .filter(|version| *version > 0)
         .ok_or_else(ShadowError::invalid_version)?;
-    let state = field(Some(&root), "state").ok_or_else(ShadowError::missing_state)?;
+    let state = field(Some(root), "state").ok_or_else(ShadowError::missing_state)?;
     let sections: JsonObject = ["desired", "reported"]
         .into_iter()
         .filter_map(|name| Some((name.into(), field(Some(state), name)?.clone())))
         .collect();
     let validated = Shadow::default().updated(&Update::from_state(sections), now, limits)?;
-    if version <= current.version() {
-        let values = |shadow: &Shadow| {
-            shadow
-                .to_stored()
-                .document
-                .map(|one| [one.desired, one.reported].map(|section| Some(section?.state)))
-        };
-        return if values(current) == values(&validated) {
-            Ok(None)
-        } else {
-            Err(ShadowError::version_conflict())
-        };
-    }
+
     let mut document = validated.to_stored().document.unwrap_or_default();
     for (name, section) in [
         ("desired", &mut document.desired),
@@ -46,14 +71,13 @@ pub(super) fn imported(
             let values = json::read(section.state.as_bytes(), &limits.json)?;
             copy_timestamps(
                 &values,
-                field(field(Some(&root), "metadata"), name),
+                field(field(Some(root), "metadata"), name),
                 &mut section.stamps.iter_mut(),
             );
         }
     }
     current
         .replaced_with(document, version, now)
-        .map(Some)
         .map_err(|_invalid| ShadowError::missing_state())
 }
 
@@ -134,5 +158,22 @@ mod tests {
         assert_eq!(import(&shadow, 41, 1), Ok(None));
         assert_eq!(import(&shadow, 41, 2), Err(ShadowError::version_conflict()));
         assert_eq!(import(&shadow, 50, 2).unwrap().unwrap().version(), 50);
+    }
+
+    #[test]
+    fn a_lower_version_replaces_only_the_expected_shadow() {
+        let shadow = import(&Shadow::default(), 41, 1).unwrap().unwrap();
+        let replace = |version: u64| {
+            let document = serde_json::json!({"state": {"desired": {"a": 1}}, "version": 2, "replaces": version});
+            imported(
+                &shadow,
+                document.to_string().as_bytes(),
+                Timestamp::default(),
+                &Limits::default(),
+            )
+        };
+        assert_eq!(replace(41).unwrap().unwrap().version(), 42);
+        assert_eq!(replace(40), Err(ShadowError::version_conflict()));
+        assert_eq!(replace(0), Err(ShadowError::version_conflict()));
     }
 }

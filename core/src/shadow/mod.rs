@@ -28,6 +28,7 @@ pub use document::{
     TOMBSTONE_TTL,
 };
 pub use error::ShadowError;
+pub use import::read_imported;
 pub use merge::{Patch, merge};
 pub use pending::pending_delta;
 pub use reply::{Rejection, Reply};

@@ -161,6 +161,7 @@ fn build_message(
     let mut name = String::with_capacity(device.as_str().len() + 40);
     write!(name, "{topic}").expect("writing to a String cannot fail");
     let mut message = Message::from_cluster(name, body.clone(), Qos::AtLeastOnce, now);
+    message.is_logged = request.origin == Origin::Import;
     if let Origin::Rule { cause, .. } = &request.origin {
         message.cause = Some(Arc::clone(cause));
     }
@@ -230,13 +231,19 @@ impl RequestContext<'_> {
     /// Idempotent, so a retry needs no special case.
     fn import(self) -> Outcome {
         match super::import::imported(self.current, &self.request.payload, self.now, self.limits) {
-            Ok(Some(next)) => replace_shadow(
-                self.device,
-                &self.request.shadow,
-                (self.current, next),
-                self.now,
-                self.limits,
-            ),
+            Ok(Some(next)) => {
+                let mut outcome = replace_shadow(
+                    self.device,
+                    &self.request.shadow,
+                    (self.current, next),
+                    self.now,
+                    self.limits,
+                );
+                for message in &mut outcome.messages {
+                    message.is_logged = true;
+                }
+                outcome
+            },
             Ok(None) => self.get(),
             Err(error) => self.rejected(error, None),
         }

@@ -1,4 +1,12 @@
 //! Stores the things, shadows and certificates that `umbel import aws` has read. Each step is idempotent.
+//!
+//! [`Importer`] merges each item with its earlier copy. [`store`] serves the requests of release 0.3, which replace it.
+
+mod certificates;
+mod resources;
+mod run;
+mod shadows;
+mod things;
 
 use std::collections::BTreeMap;
 
@@ -7,15 +15,16 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use umbel_actors::{CertificateError, ports::BoxFuture};
 use umbel_core::{
-    certificates::{Certificate, ClientIdScope, Status},
+    certificates::{Certificate, ClientIdScope, InlinePolicies, Status},
     cluster::Release,
     ids::{DeviceId, Name, ShadowName},
     shadow::{self, Origin, Reply, ShadowKind},
 };
 
+pub use self::run::Importer;
 use crate::{
     Services, catalog,
-    certificates::{Refused, policies},
+    certificates::{Refused, inline_policies::prepare_import, policies},
     devices::{ensure_listed, validate_attributes},
     error::{Kind, ServiceError},
 };
@@ -44,6 +53,8 @@ pub enum Item {
         #[serde(default)]
         other_things: Vec<DeviceId>,
         policies: Vec<Name>,
+        #[serde(default)]
+        inline_policies: InlinePolicies,
     },
 }
 
@@ -116,11 +127,13 @@ async fn store_item(services: &Services, item: Value, by: &str) -> Result<(), Se
             thing,
             other_things,
             policies,
+            inline_policies,
         } => {
             let mut wanted = Certificate {
                 status: status.parse().map_err(rejected)?,
 
                 policies,
+                inline_policies,
                 origin: Certificate::IMPORTED.to_owned(),
                 ..services.certificates.read(&pem).map_err(rejected)?
             };
@@ -212,7 +225,8 @@ async fn store_certificate(
 ) -> Result<(), Refused> {
     let certificates = &services.certificates;
     wanted.policies.sort_unstable();
-    for policy in &wanted.policies {
+    Box::pin(prepare_import(services, &mut wanted, by)).await?;
+    for policy in &wanted.catalog_policies() {
         if !policies::versions(services, policy)
             .is_some_and(|(_, versions)| versions.is_attachable())
         {
@@ -233,6 +247,7 @@ async fn store_certificate(
             known.device.clone_from(&wanted.device);
             known.other_devices.clone_from(&wanted.other_devices);
             known.client_ids = wanted.client_ids;
+            known.inline_policies.clone_from(&wanted.inline_policies);
             known = certificates.govern(known, wanted.policies.clone()).await?;
         }
         if known.status == wanted.status && known.origin == wanted.origin {

@@ -38,7 +38,7 @@ pub mod streams;
 pub mod time;
 pub mod users;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use umbel_actors::{FleetRouter, ports::Clock};
 use umbel_cluster::meta::{CatalogStore, RevocationStore};
@@ -99,6 +99,8 @@ pub struct Services {
     pub fleet: FleetRouter,
     pub broker: Arc<Broker>,
     pub clock: Arc<dyn Clock>,
+    /// Set when the listeners start, because the open file limit can lower it.
+    pub mqtt_connections_max: OnceLock<usize>,
 }
 
 impl Services {
@@ -142,6 +144,7 @@ impl Services {
             feed: FeedService::new(fleet.clone(), cluster.clone()),
             history: HistoryService::new(cluster.clone(), fleet.clone()),
             issuer: Arc::new(issuer),
+            mqtt_connections_max: OnceLock::new(),
             sites: SiteService::new(
                 settings.sites,
                 &certificates,

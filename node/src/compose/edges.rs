@@ -168,6 +168,9 @@ fn connection_limits(
         + u64::from(config.cameras.is_some())
         + u64::from(has_shared_port);
     let connections = open_files::raise_limit(wanted, servers);
+    services
+        .mqtt_connections_max
+        .get_or_init(|| connections.mqtt);
 
     let admission = BrokerAdmission::new(
         Arc::clone(&services.broker),

@@ -112,6 +112,18 @@ impl Signers {
         }
     }
 
+    /// Whether a CA can sign for devices without a site.
+    pub(crate) fn can_sign(&self) -> bool {
+        let trusts = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
+        select_ca(
+            &self.catalog_cas(),
+            None,
+            None,
+            (self.clock.wall(), &trusts),
+        )
+        .is_some()
+    }
+
     /// Signs a certificate for a device.
     pub fn sign(&self, wish: &IssueRequest<'_>) -> Result<IssuedCertificate, SignError> {
         let now = self.clock.wall();

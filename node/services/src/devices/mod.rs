@@ -38,6 +38,7 @@ pub struct DeviceService {
     catalog: Arc<CatalogService>,
     clients: ClientService,
     clock: Arc<dyn Clock>,
+    publishes_events: bool,
 }
 
 impl DeviceService {
@@ -51,6 +52,15 @@ impl DeviceService {
             catalog: Arc::clone(catalog),
             clients: clients.clone(),
             clock: Arc::clone(&catalog.clock),
+            publishes_events: true,
+        }
+    }
+
+    /// Returns a service for imported changes, whose registry events the source has already published.
+    pub(crate) fn without_events(&self) -> Self {
+        Self {
+            publishes_events: false,
+            ..Self::new(&self.router, &self.catalog, &self.clients)
         }
     }
 

@@ -1,0 +1,302 @@
+//! Merges certificates with their earlier copies.
+
+use umbel_actors::CertificateError;
+use umbel_core::{
+    certificates::{
+        Certificate, CertificateConflict, CertificateId, CertificatePrecondition, ClientIdScope,
+        PresentedCertificate, Status, decide_update,
+    },
+    ids::{DeviceId, Name},
+    import::{Baseline, CertificateCopy, Failure, Fields, Key, Report, THING, names_in},
+    policy::{NO_PERMISSIONS_POLICY, check_inline_policy},
+};
+
+use super::{
+    certificate_error,
+    run::{Importer, ItemError, ItemResult, invalid, merge, retry},
+    store_certificate,
+};
+use crate::certificates::{Refused, policies};
+
+const STATUS: &str = "status";
+const POLICY: &str = "policy";
+
+impl Importer<'_> {
+    pub(super) async fn copy_certificate(&self, key: &Key, copy: &CertificateCopy) -> ItemResult {
+        let certificates = &self.services.certificates;
+        let parsed = certificates.read(&copy.pem).map_err(invalid)?;
+        if parsed.id.to_string() != key.name {
+            return Err(invalid(format!("its PEM text has the ID {}", parsed.id)));
+        }
+        let mut loaded = self.load(key).await?;
+        let current = self.certificate(key).await?;
+        if current.is_none()
+            && certificates
+                .revocations
+                .read(|list| list.contains(&parsed.id))
+            && copy.status == Status::Active
+        {
+            let why = "it was deleted in Umbel, and stays rejected: delete it in the source too";
+            return Err(ItemError::Failed(Failure::Skipped(why.to_owned())));
+        }
+
+        let local = current.as_ref().map(local_fields);
+        let wanted = source_fields(copy);
+        self.claim(&mut loaded, local.as_ref(), &wanted)?;
+        if let Some(current) = &current {
+            if !loaded.is_stored() && !self.overwrites(key) {
+                assume_baseline(&mut loaded.baseline, current, &wanted);
+            }
+            protect_withdrawals(&mut loaded.baseline, current, copy);
+        }
+        let mut report = merge(&mut loaded, local.as_ref(), &wanted);
+
+        let next = self.with_fields(parsed, &report.fields)?;
+        report.unusable = self.unusable_reason(&next);
+        let is_imported = current
+            .as_ref()
+            .is_some_and(|current| current.origin == next.origin);
+        if !self.run.dry_run && (report.has_changed || !is_imported) {
+            self.store(next).await?;
+        }
+        self.save(loaded).await?;
+        Ok(report)
+    }
+
+    pub(super) async fn withdraw_certificate(&self, key: &Key, status: Status) -> ItemResult {
+        let mut loaded = self.load(key).await?;
+        let mut report = Report::default();
+        let Some(mut current) = self.certificate(key).await? else {
+            return Ok(report);
+        };
+        let is_copy = loaded.baseline.is_from(&self.run.source)
+            || (!loaded.is_stored() && current.origin == Certificate::IMPORTED);
+        if !is_copy || !status.is_refused() || current.status >= status {
+            return Ok(report);
+        }
+
+        if !self.run.dry_run {
+            self.services
+                .certificates
+                .set_status(current.id, status)
+                .await
+                .map_err(item_error)?;
+        }
+        // The baseline shows that no user has set this status, so a later import can activate it again.
+        current.status = status;
+        let fields = local_fields(&current);
+        if !loaded.is_stored() {
+            loaded.baseline.set_all(&fields);
+            self.claim(&mut loaded, Some(&fields), &fields)?;
+        }
+        loaded.baseline.set(&fields, STATUS);
+        self.save(loaded).await?;
+
+        report.has_changed = true;
+        report.problems.push(format!(
+            "its earlier copy becomes {status}, so that it keeps no outdated permissions"
+        ));
+        Ok(report)
+    }
+
+    /// Deactivates a certificate and detaches its policies. A deletion would be permanent, but the
+    /// certificate may have moved to another account.
+    pub(super) async fn retire_certificate(
+        &self,
+        key: &Key,
+        baseline: &mut Baseline,
+    ) -> ItemResult<()> {
+        let Some(current) = self.certificate(key).await? else {
+            return Ok(());
+        };
+        let before = local_fields(&current);
+        let mut after = before.clone();
+        after.retain(|name, _| !name.starts_with(POLICY));
+        after.insert(
+            STATUS.to_owned(),
+            current.status.max(Status::Inactive).to_string(),
+        );
+
+        for name in before
+            .keys()
+            .filter(|name| before.get(*name) != after.get(*name))
+        {
+            baseline.set(&after, name);
+        }
+        let next = self.with_fields(current, &after)?;
+        self.store(next).await
+    }
+
+    pub(super) async fn is_active(&self, key: &Key) -> ItemResult<bool> {
+        let current = self.certificate(key).await?;
+        Ok(current.is_some_and(|current| current.status == Status::Active))
+    }
+
+    async fn certificate(&self, key: &Key) -> ItemResult<Option<Certificate>> {
+        let id: CertificateId = key.name.parse().map_err(invalid)?;
+        self.services.certificates.get(id).await.map_err(item_error)
+    }
+
+    async fn store(&self, next: Certificate) -> ItemResult<()> {
+        let by = &self.caller.name;
+        let placeholder = next
+            .policies
+            .iter()
+            .find(|name| name.as_str() == NO_PERMISSIONS_POLICY);
+        if placeholder.is_some_and(|name| policies::versions(self.services, name).is_none()) {
+            let stored = Box::pin(policies::ensure_placeholder(self.services, by)).await;
+            stored.map_err(|error| item_error(error.into()))?;
+        }
+        Box::pin(store_certificate(self.services, next, by))
+            .await
+            .map_err(item_error)
+    }
+
+    /// Builds and validates the record.
+    fn with_fields(&self, mut next: Certificate, fields: &Fields) -> ItemResult<Certificate> {
+        let certificates = &self.services.certificates;
+        let is_upgraded = certificates.supports_client_id_scopes();
+        next.status = fields
+            .get(STATUS)
+            .map_or("", String::as_str)
+            .parse()
+            .map_err(invalid)?;
+        Certificate::IMPORTED.clone_into(&mut next.origin);
+
+        next.policies.clear();
+        next.inline_policies.clear();
+        for (name, document) in names_in(fields, POLICY) {
+            let name = Name::parse(name).map_err(invalid)?;
+            if !document.is_empty() {
+                if !is_upgraded {
+                    return Err(invalid("an inline policy needs release 0.4 on every node"));
+                }
+                check_inline_policy(&name, document).map_err(invalid)?;
+                next.inline_policies.insert(name.clone(), document.into());
+            }
+            next.policies.push(name);
+        }
+        if next.policies.is_empty() {
+            next.policies
+                .push(Name::parse(NO_PERMISSIONS_POLICY).map_err(invalid)?);
+        }
+
+        let things = names_in(fields, THING).map(|(name, _)| DeviceId::parse(name));
+        let things = things.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
+        if is_upgraded {
+            next.client_ids = if things.is_empty() {
+                ClientIdScope::Any
+            } else {
+                ClientIdScope::Apps
+            };
+        }
+        certificates
+            .set_devices(&mut next, things)
+            .map_err(invalid)?;
+
+        let now = self.services.clock.wall();
+        decide_update(None, next.clone(), CertificatePrecondition::Anything, now)
+            .map_err(invalid)?;
+        Ok(next)
+    }
+
+    fn unusable_reason(&self, certificate: &Certificate) -> Option<String> {
+        let now = self.services.clock.wall();
+        if certificate.status != Status::Active {
+            return Some(format!("it is {}", certificate.status));
+        }
+        if certificate.not_after < now {
+            return Some(format!("it expired at {}", certificate.not_after.rfc3339()));
+        }
+        if now < certificate.not_before {
+            return Some(format!(
+                "it is not valid before {}",
+                certificate.not_before.rfc3339()
+            ));
+        }
+
+        let revocations = &self.services.certificates.revocations;
+        let blocked = certificate.devices().find(|device| {
+            let presented = PresentedCertificate {
+                id: certificate.id,
+                not_before: certificate.not_before,
+                device,
+            };
+            revocations.read(|list| {
+                list.is_device_banned(device, now)
+                    && list.rejection_reason(presented, now).is_some()
+            })
+        })?;
+        Some(format!("the device {blocked} is blocked in Umbel"))
+    }
+}
+
+/// Replaces the missing baseline of an existing record.
+fn assume_baseline(baseline: &mut Baseline, current: &Certificate, wanted: &Fields) {
+    let is_edited = current.revision > 1;
+    // Either side may have removed an attachment, so only those on both sides remain.
+    if is_edited && current.origin == Certificate::IMPORTED {
+        baseline.set_all(wanted);
+    }
+    baseline.set_all(&local_fields(current));
+    if current.status.is_refused() && (is_edited || current.origin != Certificate::IMPORTED) {
+        baseline.set(wanted, STATUS);
+    }
+}
+
+/// Adjusts the baseline, so that a withdrawal on either side wins the merge.
+fn protect_withdrawals(baseline: &mut Baseline, current: &Certificate, copy: &CertificateCopy) {
+    let local = local_fields(current);
+    let wanted = source_fields(copy);
+    if !current.status.may_become(copy.status) {
+        baseline.set(&wanted, STATUS);
+    } else if copy.status == Status::Revoked {
+        baseline.set(&local, STATUS);
+    }
+
+    // A user has detached all policies, and a new one must not restore access.
+    if names_in(&local, POLICY).next().is_none() && baseline.has_any(POLICY) {
+        for name in wanted.keys().filter(|name| name.starts_with(POLICY)) {
+            baseline.set(&wanted, name);
+        }
+    }
+}
+
+fn source_fields(copy: &CertificateCopy) -> Fields {
+    let mut fields = Fields::from([(STATUS.to_owned(), copy.status.to_string())]);
+    for thing in &copy.things {
+        fields.insert(format!("{THING} {thing}"), String::new());
+    }
+    for (name, document) in &copy.policies {
+        fields.insert(format!("{POLICY} {name}"), document.clone());
+    }
+    fields
+}
+
+fn local_fields(certificate: &Certificate) -> Fields {
+    let policies = certificate.attached_policies().map(|name| {
+        let document = certificate.inline_policies.get(name);
+        (
+            name.to_string(),
+            document.map(ToString::to_string).unwrap_or_default(),
+        )
+    });
+    source_fields(&CertificateCopy {
+        pem: String::new(),
+        status: certificate.status,
+        things: certificate.devices().map(ToString::to_string).collect(),
+        policies: policies.collect(),
+    })
+}
+
+pub(super) fn item_error(error: Refused) -> ItemError {
+    if matches!(
+        error,
+        Refused::Certificate(CertificateError::Conflict(
+            CertificateConflict::Revision { .. }
+        ))
+    ) {
+        return retry(error);
+    }
+    certificate_error(error).into()
+}

@@ -1,0 +1,303 @@
+//! Executes the items of an import that names its source. Each item has a [`Baseline`] in the key-value store.
+//!
+//! An item is written before its baseline. After a failure in between, the item equals the source, so a retry only adds the baseline.
+
+use std::{fmt::Display, future::ready};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use umbel_actors::{KvStore, ports::BoxFuture};
+use umbel_core::{
+    cluster::Release,
+    import::{
+        Action, Baseline, CERTIFICATE, Failure, Fields, Item, Key, Report, Run, SHADOW, THING,
+    },
+};
+
+use super::{CONCURRENCY, rejected};
+use crate::{
+    Services,
+    access::Principal,
+    error::{Kind, ServiceError},
+};
+
+/// Every baseline repeats the source.
+const SOURCE_BYTES_MAX: usize = 512;
+
+pub(super) type ItemResult<T = Report> = Result<T, ItemError>;
+
+pub(super) enum ItemError {
+    /// Concerns only this item.
+    Failed(Failure),
+    /// The client must repeat the batch.
+    Retry(ServiceError),
+}
+
+impl From<ServiceError> for ItemError {
+    fn from(error: ServiceError) -> Self {
+        if error.kind == Kind::Quarantined {
+            Self::Failed(Failure::Skipped(error.kind.advice().to_owned()))
+        } else if error.kind.status().is_server_error() || error.kind == Kind::TooManyRequests {
+            Self::Retry(error)
+        } else {
+            let detail = error
+                .detail
+                .unwrap_or_else(|| error.kind.title().to_owned());
+            Self::Failed(if error.kind == Kind::Forbidden {
+                Failure::Skipped(detail)
+            } else {
+                Failure::Rejected(detail)
+            })
+        }
+    }
+}
+
+impl From<umbel_actors::Refused> for ItemError {
+    fn from(error: umbel_actors::Refused) -> Self {
+        ServiceError::from(error).into()
+    }
+}
+
+pub(super) fn invalid(why: impl Display) -> ItemError {
+    ItemError::Failed(Failure::rejected(why))
+}
+
+pub(super) fn retry(why: impl Display) -> ItemError {
+    ItemError::Retry(ServiceError::new(Kind::Overloaded).with_detail(why.to_string()))
+}
+
+/// A baseline with the text that it replaces.
+pub(super) struct LoadedBaseline {
+    key: Key,
+    stored: Option<String>,
+    pub(super) baseline: Baseline,
+}
+
+impl LoadedBaseline {
+    /// An item without a baseline is new, was created in Umbel, or was imported by release 0.3.
+    pub(super) fn is_stored(&self) -> bool {
+        self.stored.is_some()
+    }
+}
+
+#[derive(Clone, Copy)]
+pub struct Importer<'a> {
+    pub services: &'a Services,
+    pub caller: &'a Principal,
+    pub run: &'a Run,
+}
+
+impl<'a> Importer<'a> {
+    /// Returns a report for each item. Idempotent.
+    pub fn execute(self, items: Vec<Item>) -> BoxFuture<'a, Result<Vec<Report>, ServiceError>> {
+        Box::pin(async move {
+            if self.services.cluster.0.nodes.oldest_release() < Release::V0_3 {
+                return Err(rejected("an import needs release 0.3 on every node"));
+            }
+            let source = &self.run.source;
+            if source.to_string().len() + source.endpoint.len() > SOURCE_BYTES_MAX {
+                let detail = format!("the source can have at most {SOURCE_BYTES_MAX} bytes");
+                return Err(ServiceError::invalid("#/run/source", "invalid", detail));
+            }
+
+            let reports = stream::iter(items).map(|item| async move {
+                match self.execute_item(&item).await {
+                    Ok(report) => Ok(report),
+                    Err(ItemError::Failed(failure)) => Ok(Report::from(failure)),
+                    Err(ItemError::Retry(error)) => Err(error),
+                }
+            });
+            reports.buffered(CONCURRENCY).try_collect().await
+        })
+    }
+
+    fn execute_item<'b>(&'b self, item: &'b Item) -> BoxFuture<'b, ItemResult> {
+        let key = &item.key;
+        match (&item.action, key.kind.as_str()) {
+            (Action::Resource { spec, requires }, _) => {
+                Box::pin(self.copy_resource(key, spec, requires))
+            },
+            (Action::Thing(thing), THING) => Box::pin(self.copy_thing(key, thing)),
+            (
+                Action::Shadow {
+                    document,
+                    thing_type,
+                },
+                SHADOW,
+            ) => Box::pin(self.copy_shadow(key, document, thing_type.as_deref())),
+            (Action::Certificate(copy), CERTIFICATE) => Box::pin(self.copy_certificate(key, copy)),
+            (Action::Withdraw(status), CERTIFICATE) => {
+                Box::pin(self.withdraw_certificate(key, *status))
+            },
+            (Action::CompareShadows(names), THING) => Box::pin(self.compare_shadows(key, names)),
+            (Action::CheckOrigin, _) => Box::pin(self.check_origin(key)),
+            (Action::Delete, _) => Box::pin(self.delete(key)),
+            (Action::CheckListeners { devices }, _) => {
+                Box::pin(ready(Ok(self.check_listeners(*devices))))
+            },
+            (Action::CheckRelease, _) => Box::pin(ready(self.check_release())),
+            _ => Box::pin(ready(Err(invalid(
+                "the action does not apply to this kind",
+            )))),
+        }
+    }
+
+    fn check_release(&self) -> ItemResult {
+        if self.services.cluster.0.nodes.oldest_release() < Release::V0_4 {
+            return Err(invalid("inline policies need release 0.4 on every node"));
+        }
+        Ok(Report::default())
+    }
+
+    /// Assumes that all nodes are configured like this one.
+    fn check_listeners(&self, devices: usize) -> Report {
+        let services = self.services;
+        let mut report = Report::default();
+        if !services.identity.accepts_registered() {
+            report.problems.push("no imported certificate can connect to this node: add a listener with `identity = \"registered-certificate\"`".to_owned());
+        }
+
+        let map = services.cluster.0.control_plane.map();
+        let nodes = map
+            .members()
+            .filter(|(_, node)| node.profile.roles.gateway)
+            .count();
+        if let Some(max) = services.mqtt_connections_max.get()
+            && devices > max.saturating_mul(nodes)
+        {
+            report.problems.push(format!(
+                "{devices} devices exceed {nodes} node(s) with {max} connections each: raise `mqtt.max_connections` and the open file limit, or add nodes"
+            ));
+        }
+        report
+    }
+
+    fn storage_key(&self, key: &Key) -> String {
+        // Each source enables its own event types in the one setting.
+        if key.kind == "setting" {
+            return format!("import/{key}/{}", self.run.source);
+        }
+        format!("import/{key}")
+    }
+
+    pub(super) async fn load(&self, key: &Key) -> ItemResult<LoadedBaseline> {
+        let store = self.services.fleet.kv()?;
+        let stored = Box::pin(store.get(&self.storage_key(key))).await?;
+        let baseline = stored
+            .as_deref()
+            .map(serde_json::from_str::<Baseline>)
+            .transpose();
+        let baseline = baseline
+            .map_err(|error| invalid(format!("its import record is unreadable: {error}")))?;
+        Ok(LoadedBaseline {
+            key: key.clone(),
+            stored,
+            baseline: baseline.unwrap_or_default(),
+        })
+    }
+
+    pub(super) async fn save(&self, loaded: LoadedBaseline) -> ItemResult<()> {
+        let text = serde_json::to_string(&loaded.baseline).map_err(invalid)?;
+        if self.run.dry_run || loaded.stored.as_ref() == Some(&text) {
+            return Ok(());
+        }
+
+        let store = self.services.fleet.kv()?;
+        let key = self.storage_key(&loaded.key);
+        let result =
+            Box::pin(store.swap(&key, loaded.stored, text.clone(), KvStore::FOREVER)).await?;
+        if result == Some(text) {
+            Ok(())
+        } else {
+            Err(retry(format!("another import has changed {}", loaded.key)))
+        }
+    }
+
+    /// Makes this run's source an origin of the item. `local` is `None` if Umbel does not have the item.
+    pub(super) fn claim(
+        &self,
+        loaded: &mut LoadedBaseline,
+        local: Option<&Fields>,
+        wanted: &Fields,
+    ) -> ItemResult<()> {
+        if self.overwrites(&loaded.key) {
+            loaded.baseline = Baseline::default();
+            if let Some(local) = local {
+                loaded.baseline.set_all(local);
+            }
+        }
+        let claimed = loaded
+            .baseline
+            .claim(&self.run.source, wanted, local.is_some());
+        claimed.map_err(ItemError::Failed)
+    }
+
+    pub(super) fn overwrites(&self, key: &Key) -> bool {
+        key.is_selected_by(&self.run.overwrite)
+    }
+
+    async fn check_origin(&self, key: &Key) -> ItemResult {
+        let loaded = self.load(key).await?;
+        let mut report = Report::default();
+        if loaded.baseline.is_from(&self.run.source) {
+            report.obsolete.push(key.clone());
+        } else if key.kind == CERTIFICATE && !loaded.is_stored() && self.is_active(key).await? {
+            report.problems.push("an earlier import copied it without recording its source, and this source does not have it: import its source again, or deactivate it".to_owned());
+        }
+        Ok(report)
+    }
+
+    async fn delete(&self, key: &Key) -> ItemResult {
+        let mut loaded = self.load(key).await?;
+        let mut report = Report::default();
+        if !loaded.baseline.is_from(&self.run.source) {
+            return Ok(report);
+        }
+
+        loaded.baseline.remove_source(&self.run.source);
+        if loaded.baseline.has_source() {
+            report
+                .warnings
+                .push("it stays, because another source has it too".to_owned());
+        } else if !self.run.dry_run {
+            match key.kind.as_str() {
+                THING => Box::pin(self.delete_thing(key)).await?,
+                SHADOW => Box::pin(self.delete_shadow(key)).await?,
+                CERTIFICATE => Box::pin(self.retire_certificate(key, &mut loaded.baseline)).await?,
+                _ => Box::pin(self.delete_resource(key)).await?,
+            }
+            report.has_changed = true;
+        }
+        self.save(loaded).await?;
+        Ok(report)
+    }
+}
+
+/// Merges an item, and describes the fields in which it still differs from the source.
+pub(super) fn merge(
+    loaded: &mut LoadedBaseline,
+    local: Option<&Fields>,
+    wanted: &Fields,
+) -> Report {
+    let empty = Fields::new();
+    let merged = loaded.baseline.merge(local.unwrap_or(&empty), wanted);
+    let kind = &loaded.key.kind;
+    let mut report = Report {
+        has_changed: local != Some(&merged.fields),
+        fields: merged.fields,
+        ..Report::default()
+    };
+
+    if !merged.kept.is_empty() {
+        let fields = merged.kept.join(", ");
+        report.warnings.push(format!(
+            "the {kind} has changed in Umbel, and keeps that change: {fields}"
+        ));
+    }
+    if !merged.conflicts.is_empty() {
+        let fields = merged.conflicts.join(", ");
+        report.problems.push(format!(
+            "the {kind} has changed in Umbel and in the source, and keeps Umbel's {fields}: make both equal, or use --overwrite"
+        ));
+    }
+    report
+}

@@ -1,0 +1,221 @@
+//! Merges shadows with their earlier copies. `desired` and `reported` are merged separately.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+use umbel_core::{
+    device::{DeviceRecord, Kind},
+    ids::{DeviceId, ShadowName},
+    import::{Fields, Key, Report, SHADOW},
+    shadow::{self, Origin, Reply, Request, Shadow, ShadowError, ShadowKind, Verb},
+};
+
+use super::run::{Importer, ItemError, ItemResult, invalid, merge, retry};
+
+const PAGE_SIZE: usize = 100;
+
+struct Target {
+    thing: DeviceId,
+    kind: ShadowKind,
+}
+
+impl Target {
+    fn parse(key: &Key) -> ItemResult<Self> {
+        let (thing, kind) = match key.name.split_once('/') {
+            Some((thing, name)) => (
+                thing,
+                ShadowKind::Named(ShadowName::parse(name).map_err(invalid)?),
+            ),
+            None => (key.name.as_str(), ShadowKind::Classic),
+        };
+        let thing = DeviceId::parse(thing).map_err(invalid)?;
+        Ok(Self { thing, kind })
+    }
+}
+
+/// A validated response of `GetThingShadow`.
+#[derive(Default)]
+struct Snapshot {
+    shadow: Shadow,
+    sections: Fields,
+    metadata: Value,
+}
+
+impl Importer<'_> {
+    pub(super) async fn copy_shadow(
+        &self,
+        key: &Key,
+        document: &str,
+        thing_type: Option<&str>,
+    ) -> ItemResult {
+        let target = Target::parse(key)?;
+        let wanted = self.snapshot(document.as_bytes())?;
+        let mut loaded = self.load(key).await?;
+        let body = self.request(&target, Verb::Get, Bytes::new()).await?;
+        let current = body
+            .as_ref()
+            .map(|body| self.snapshot(body))
+            .transpose()?
+            .unwrap_or_default();
+        let local = body.is_some().then_some(&current.sections);
+
+        self.claim(&mut loaded, local, &wanted.sections)?;
+        let is_newer = wanted.shadow.version() > current.shadow.version();
+        if is_newer && !loaded.is_stored() {
+            loaded.baseline.set_all(&current.sections);
+        } else if is_newer && !loaded.baseline.matches(&wanted.sections, "reported") {
+            // A device has returned to the source after a trial.
+            loaded.baseline.set(&current.sections, "reported");
+        }
+        let mut report = merge(&mut loaded, local, &wanted.sections);
+        let sections = std::mem::take(&mut report.fields);
+
+        if report.has_changed || is_newer {
+            let payload = encode(&sections, &current, &wanted);
+            if self.run.dry_run {
+                let next = self.snapshot(payload.as_bytes())?;
+                let mut record = DeviceRecord::new(Kind::Device, self.services.clock.wall());
+                record.attributes.device_type = thing_type.map(str::to_owned);
+                let fleet = self.services.fleet.local();
+                fleet
+                    .check_contract(&record, &target.kind, &current.shadow, &next.shadow)
+                    .map_err(shadow_error)?;
+            } else {
+                self.request(&target, Verb::Update, payload.into()).await?;
+            }
+        }
+        self.save(loaded).await?;
+        Ok(report)
+    }
+
+    /// Finds the earlier copies that are not among `present`, and checks the quota of named shadows.
+    pub(super) async fn compare_shadows(&self, key: &Key, present: &[String]) -> ItemResult {
+        let target = Target::parse(key)?;
+        let mut names = BTreeSet::from([key.name.clone()]);
+        let mut after = None;
+        loop {
+            let page = self
+                .services
+                .devices
+                .named_shadows(&target.thing, after, PAGE_SIZE)
+                .await?;
+            names.extend(page.names.iter().map(|name| format!("{}/{name}", key.name)));
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+
+        let mut report = Report::default();
+        for name in &names {
+            let shadow = Key::new(SHADOW, name);
+            if !present.contains(name)
+                && self.load(&shadow).await?.baseline.is_from(&self.run.source)
+                && (*name != key.name
+                    || self
+                        .request(&target, Verb::Get, Bytes::new())
+                        .await?
+                        .is_some())
+            {
+                report.obsolete.push(shadow);
+            }
+        }
+
+        names.extend(present.iter().cloned());
+        let count = names.len() - 1;
+        let max = self.services.fleet.local().named_shadows_max();
+        if count > max {
+            report.problems.push(format!(
+                "it has {count} named shadows, and the quota is {max}: raise `quotas.named_shadows_per_device`"
+            ));
+        }
+        Ok(report)
+    }
+
+    pub(super) async fn delete_shadow(&self, key: &Key) -> ItemResult<()> {
+        let target = Target::parse(key)?;
+        self.request(&target, Verb::Delete, Bytes::new())
+            .await
+            .map(drop)
+    }
+
+    /// Returns `None` if the shadow does not exist.
+    async fn request(
+        &self,
+        target: &Target,
+        verb: Verb,
+        payload: Bytes,
+    ) -> ItemResult<Option<Bytes>> {
+        let request = Request {
+            shadow: target.kind.clone(),
+            verb,
+            payload,
+            origin: Origin::Import,
+        };
+        match self.services.devices.shadow(&target.thing, request).await? {
+            Reply::Accepted(body) => Ok(Some(body)),
+            Reply::Rejected(rejection) if rejection.error.code == 404 && verb != Verb::Update => {
+                Ok(None)
+            },
+            Reply::Rejected(rejection) => Err(shadow_error(rejection.error)),
+        }
+    }
+
+    fn snapshot(&self, body: &[u8]) -> ItemResult<Snapshot> {
+        let limits = self.services.fleet.local().shadow_limits();
+        let shadow = shadow::read_imported(body, self.services.clock.wall(), &limits)
+            .map_err(shadow_error)?;
+        let sections = [
+            ("desired", shadow.desired()),
+            ("reported", shadow.reported()),
+        ]
+        .into_iter()
+        .filter_map(|(name, section)| Some((name.to_owned(), section?.json().to_owned())))
+        .collect();
+        let mut root: Value = serde_json::from_slice(body).unwrap_or_default();
+        Ok(Snapshot {
+            shadow,
+            sections,
+            metadata: root
+                .get_mut("metadata")
+                .map(Value::take)
+                .unwrap_or_default(),
+        })
+    }
+}
+
+/// Builds the document to store. Each section keeps the timestamps of the side that it comes from.
+fn encode(sections: &Fields, current: &Snapshot, wanted: &Snapshot) -> String {
+    let mut state = Vec::new();
+    let mut metadata = Map::new();
+    for (name, text) in sections {
+        let origin = if wanted.sections.get(name) == Some(text) {
+            wanted
+        } else {
+            current
+        };
+        state.push(format!(r#""{name}":{text}"#));
+        metadata.insert(
+            name.clone(),
+            origin.metadata.get(name).cloned().unwrap_or_default(),
+        );
+    }
+    format!(
+        r#"{{"state":{{{}}},"metadata":{},"version":{},"replaces":{}}}"#,
+        state.join(","),
+        Value::Object(metadata),
+        wanted.shadow.version(),
+        current.shadow.version(),
+    )
+}
+
+fn shadow_error(error: ShadowError) -> ItemError {
+    match error.code {
+        409 => invalid(
+            "the shadow has changed in Umbel during the import, or its node runs release 0.3: import again",
+        ),
+        429 | 500.. => retry(error.message),
+        _ => invalid(error.message),
+    }
+}
