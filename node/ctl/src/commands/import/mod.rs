@@ -1,52 +1,71 @@
 //! `umbel import aws`: copies an AWS account to a cluster. Every step is idempotent.
+//!
+//! A dry run takes the same steps, and the cluster evaluates each item without storing it.
 
+mod certificates;
+mod connects;
+mod deletions;
+mod destination;
 mod devices;
+mod findings;
+mod policies;
 mod resources;
+mod rules;
 mod source;
 mod state;
 
-use std::{io, path::PathBuf};
+use std::{fmt::Display, path::PathBuf};
 
 use clap::{Args, Subcommand};
 use futures_util::future::LocalBoxFuture;
-use serde_json::{Value, json};
-use tokio::time::sleep;
+use serde_json::Value;
+use umbel_core::{
+    catalog::Kind,
+    import::{CERTIFICATE, Run, SHADOW, THING},
+};
 
 use self::{
-    source::{ATTEMPTS, BACKOFF, Operation, Source},
+    rules::{RuleArgs, RuleOptions},
+    source::{Operation, Source},
     state::State,
 };
 use super::{
-    ClientArgs, CommandOutput,
-    client::{Client, Method},
-    connection::Target,
-    failure::CommandError,
-    print_result,
-    show::{Style, items, text},
-    stdout_output,
-    users::style,
+    ClientArgs, CommandOutput, client::Client, connection::Target, failure::CommandError,
+    print_result, show::Style, users::style,
 };
 use crate::{Exit, progress::Progress};
 
-/// The policy of a certificate that has none on AWS. Without a policy, it would get Umbel's default policy.
-const NO_PERMISSIONS: &str = umbel_core::policy::NO_PERMISSIONS_POLICY;
+const POLICY: &str = Kind::Policy.singular();
+const TYPE: &str = Kind::Type.singular();
+const GROUP: &str = Kind::Group.singular();
+const TEMPLATE: &str = Kind::Template.singular();
+const RULE: &str = Kind::Rule.singular();
 
 type Outcome<T = ()> = Result<T, CommandError>;
 type Step = fn(&mut Import) -> LocalBoxFuture<'_, Outcome>;
 
-/// A step runs again while it leaves a cursor. Rules come after shadows, which would trigger them.
-const STEPS: [Step; 10] = [
+/// A step runs again while it leaves a cursor. An item is copied after those that it needs, and deleted before them.
+const STEPS: &[Step] = &[
+    |import| Box::pin(import.choose_policy_storage()),
     |import| Box::pin(import.policies()),
-    |import| Box::pin(import.types(false)),
+    |import| Box::pin(import.types()),
     |import| Box::pin(import.groups()),
-    |import| Box::pin(import.things()),
-    |import| Box::pin(import.types(true)),
-    |import| Box::pin(import.certificates()),
-    |import| Box::pin(import.deleted_certificates()),
     |import| Box::pin(import.templates()),
+    |import| Box::pin(import.things()),
+    |import| Box::pin(import.certificates()),
+    |import| Box::pin(import.events()),
     |import| Box::pin(import.rules()),
+    |import| Box::pin(import.deletions(RULE, "rules")),
+    |import| Box::pin(import.deletions(TEMPLATE, "templates")),
+    |import| Box::pin(import.deletions(CERTIFICATE, "certificates")),
+    |import| Box::pin(import.deletions(THING, "devices")),
+    |import| Box::pin(import.deletions(GROUP, "groups")),
+    |import| Box::pin(import.deletions(TYPE, "types")),
+    |import| Box::pin(import.deletions(POLICY, "policies")),
     |import| Box::pin(import.others()),
+    |import| Box::pin(import.list_offline_devices()),
 ];
+const SHADOW_STEPS: &[Step] = &[|import| Box::pin(import.things())];
 
 /// Subcommands of `umbel import`.
 #[derive(Debug, Subcommand)]
@@ -54,7 +73,7 @@ pub enum ImportCommand {
     /// Copy things, shadows, certificates, policies, groups, types, templates and rules from AWS.
     ///
     /// Reads the AWS credentials from the environment. An interrupted import resumes, and a finished one can be repeated. Exits with
-    /// code 3 if something was not imported.
+    /// code 3 if a device could not connect or an item would not work.
     Aws(AwsArgs),
 }
 
@@ -65,10 +84,10 @@ pub struct AwsArgs {
     /// AWS region of the account.
     #[arg(long, env = "AWS_REGION")]
     region: String,
-    /// Read and check everything, and change nothing.
+    /// Predict the result, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Directory for the position of the import and the list of problems.
+    /// Directory for the position of the import and the lists of problems and warnings.
     #[arg(long, value_name = "DIR", default_value = "aws-import")]
     state: PathBuf,
     /// Start from the beginning instead of resuming.
@@ -80,6 +99,45 @@ pub struct AwsArgs {
     /// CA certificates (PEM) that verify the source. Default: the CAs of the system.
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
+    #[command(flatten)]
+    options: RepeatArgs,
+    #[command(flatten)]
+    rules: RuleArgs,
+}
+
+#[derive(Clone, Debug, Args)]
+struct RepeatArgs {
+    /// Delete the earlier copies of items that this source has deleted. Certificates become inactive.
+    #[arg(long)]
+    delete: bool,
+    /// Discard the changes made in Umbel to these items, such as `shadow/door-7`. Repeatable.
+    #[arg(long, value_name = "KIND[/NAME]", value_parser = parse_selector)]
+    overwrite: Vec<String>,
+    /// Report the problems of these items as warnings, such as `job`. Repeatable.
+    #[arg(long, value_name = "KIND[/NAME]")]
+    ignore: Vec<String>,
+    /// Copy only shadows, which shortens the pause at the cut-over.
+    #[arg(long)]
+    shadows_only: bool,
+}
+
+fn parse_selector(text: &str) -> Result<String, String> {
+    const KINDS: [&str; 9] = [
+        THING,
+        SHADOW,
+        CERTIFICATE,
+        POLICY,
+        TYPE,
+        GROUP,
+        TEMPLATE,
+        RULE,
+        "setting",
+    ];
+    let kind = text.split_once('/').map_or(text, |(kind, _)| kind);
+    if KINDS.contains(&kind) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("the kind must be one of: {}", KINDS.join(", ")))
 }
 
 struct Import {
@@ -87,7 +145,9 @@ struct Import {
     client: Client,
     state: State,
     progress: Progress,
-    is_dry_run: bool,
+    run: Run,
+    options: RepeatArgs,
+    rule_options: RuleOptions,
 }
 
 pub fn run(ImportCommand::Aws(args): ImportCommand) -> Exit<'static> {
@@ -98,123 +158,67 @@ pub fn run(ImportCommand::Aws(args): ImportCommand) -> Exit<'static> {
 }
 
 async fn import(args: &AwsArgs, style: Style) -> Outcome<CommandOutput> {
+    let rule_options = args.rules.options(&args.region)?;
     let target = Target::resolve(&args.destination.connection)?;
     let client = Client::for_target(&target)?;
     client.get(&["api", "v1", "me"], &[]).await?;
     let source = Source::connect(args).await?;
-    let run = format!("{} {} {}", args.region, source.data_url, target.server);
-    let state = State::open(
-        &args.state,
-        if args.dry_run { "dry-run-" } else { "" },
-        run,
-        args.restart,
-    )
-    .map_err(|error| state_error(&error))?;
+    let run = Run {
+        source: source.identify().await?,
+        dry_run: args.dry_run,
+        overwrite: args.options.overwrite.clone(),
+    };
+
+    let identity = format!(
+        "{run:?} {} {:?} {:?}",
+        target.server, args.options, args.rules
+    );
+    let prefix = if args.dry_run { "dry-run-" } else { "" };
     let mut import = Import {
         source,
         client,
-        state,
+        state: State::open(&args.state, prefix, identity, args.restart).map_err(state_error)?,
         progress: Progress::start(),
-        is_dry_run: args.dry_run,
+        run,
+        options: args.options.clone(),
+        rule_options,
     };
-    while let Some(step) = STEPS.get(import.state.position.step) {
-        step(&mut import).await.map_err(|error| {
-            CommandError::Incomplete(format!(
-                "{error}\nRun the command again to resume, or add --restart."
-            ))
-        })?;
-        import.state.position.step += usize::from(import.state.position.cursor.is_none());
-        import.state.save().map_err(|error| state_error(&error))?;
-    }
-    let State {
-        position,
-        is_resumed,
-        list_path,
-        ..
-    } = &import.state;
-    let problems = import.state.finish().map_err(|error| state_error(&error))?;
-    let summary = json!({"dry_run": args.dry_run, "resumed": is_resumed, "imported": position.counts, "problem_count": position.problems, "problems": problems});
-    let shown = style.render(&summary, |summary, _| {
-        let title = if summary["dry_run"] == true {
-            "Would import:"
-        } else {
-            "Imported:"
-        };
-        let counts = summary["imported"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .map(|(kind, count)| format!("{:>9}  {kind}", text(count)));
-        let heading = (summary["problem_count"] != 0).then(|| "Not imported:".to_owned());
-        let problems = items(summary, "problems").map(|line| format!("  {}", text(line)));
-        [title.to_owned()]
-            .into_iter()
-            .chain(counts)
-            .chain(heading)
-            .chain(problems)
-            .map(|line| line + "\n")
-            .collect()
-    });
-    match position.problems {
-        0 => Ok(stdout_output(shown)),
-        count => Err(CommandError::Unsuccessful {
-            shown,
-            why: format!(
-                "{count} item(s) need attention; {} lists all of them",
-                list_path.display()
-            ),
-        }),
-    }
+
+    import.run_steps().await.map_err(|error| {
+        CommandError::Incomplete(format!(
+            "{error}\nRun the command again to resume, or add --restart."
+        ))
+    })?;
+    import.state.finish().map_err(state_error)?;
+    import.summary(style)
 }
 
 impl Import {
-    fn record(&mut self, kind: &str, name: &str, problem: Option<&str>) -> Outcome {
-        self.state
-            .record(kind, name, problem)
-            .map_err(|error| state_error(&error))?;
-        let position = &self.state.position;
-        self.progress.update(format_args!(
-            "{kind} {}, {} problems",
-            position.counts.get(kind).unwrap_or(&0),
-            position.problems
-        ));
+    async fn run_steps(&mut self) -> Outcome {
+        let steps = if self.options.shadows_only {
+            SHADOW_STEPS
+        } else {
+            STEPS
+        };
+        while let Some(step) = steps.get(self.state.position.step) {
+            step(self).await?;
+            self.source.check_after_failures().await?;
+            self.state.position.step += usize::from(self.state.position.cursor.is_none());
+            self.state.save().map_err(state_error)?;
+        }
         Ok(())
     }
 
-    /// Sends a change to the cluster, and retries while it is busy or unreachable.
-    async fn send(&self, method: Method, path: &[&str], body: String) -> Outcome<Value> {
-        for attempt in 0..=ATTEMPTS {
-            match self
-                .client
-                .send(method.clone(), path, &[], Some(body.clone()), None)
-                .await
-            {
-                Err(
-                    CommandError::NoResponse { .. }
-                    | CommandError::Refused {
-                        status: 429 | 500..,
-                        ..
-                    },
-                ) => sleep(BACKOFF.delay(attempt, 0)).await,
-                result => return result,
-            }
-        }
-        self.client.send(method, path, &[], Some(body), None).await
-    }
-
-    /// Lists resources that devices can connect without. A source that does not know the call has none.
-    async fn optional_list(&mut self, list: Operation) -> Outcome<Vec<Value>> {
-        match self.source.all(list, &[]).await {
-            Err(CommandError::Refused { status: 404, .. }) => Ok(Vec::new()),
-            Err(CommandError::Refused { detail, .. }) => self
-                .record("all", list.field, Some(&detail))
-                .map(|()| Vec::new()),
-            other => other,
-        }
+    /// Reads the current step's page. The new cursor is saved only if the step succeeds.
+    async fn next_page(&mut self, list: Operation) -> Outcome<Vec<Value>> {
+        let cursor = &mut self.state.position.cursor;
+        let (page, next) = self.source.page(list, &[], cursor.as_deref()).await?;
+        *cursor = next;
+        Ok(page)
     }
 }
 
-fn state_error(error: &io::Error) -> CommandError {
+fn state_error(error: impl Display) -> CommandError {
     CommandError::Incomplete(format!("--state: {error}"))
 }
 

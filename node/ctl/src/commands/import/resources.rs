@@ -1,335 +1,322 @@
-//! Copies the resources that Umbel stores in its catalog.
+//! Copies types, groups, templates, the event configuration and rules.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use umbel_core::{
-    catalog::Kind,
-    ids::Name,
-    json::{Json, JsonObject, apply_merge_patch, members},
-    rules::{self, SQL_VERSION},
+    catalog::{EVENTS_SETTING, EventType},
+    import::{Action, Failure, Key},
+    policy,
 };
 
-use super::{Import, NO_PERMISSIONS, Outcome, at, source::operation, string};
-use crate::commands::{client::Method, failure::CommandError, show::items};
+use super::{
+    GROUP, Import, Outcome, RULE, TEMPLATE, TYPE, at,
+    policies::policy_name,
+    source::{
+        DESCRIBE_GROUP, DESCRIBE_TEMPLATE, GET_RULE, Operation, operation, read_each, unless_fatal,
+    },
+    state::Entry,
+    string,
+};
+use crate::commands::failure::CommandError;
+
+struct SourceGroup {
+    name: String,
+    description: Value,
+    policies: Vec<String>,
+}
+
+impl SourceGroup {
+    fn parent(&self) -> Option<&str> {
+        at(&self.description, "/thingGroupMetadata/parentGroupName").as_str()
+    }
+}
 
 impl Import {
-    /// Stores a resource, or lists the reason. Returns whether it is stored.
-    async fn put(&mut self, kind: Kind, name: &str, spec: Result<Value, String>) -> Outcome<bool> {
-        // Replacing a type would delete its shadow contracts, which AWS does not have.
-        let patch = spec
-            .as_ref()
-            .ok()
-            .filter(|_| kind == Kind::Type)
-            .map(|spec| json!({ "spec": spec }).to_string());
-        let spec = spec.and_then(|spec| {
-            let spec = apply_merge_patch(
-                &JsonObject::default(),
-                &members(&spec.to_string()).map_err(|error| error.to_string())?,
-            );
-            kind.validate(
-                &Name::parse(name).map_err(|error| error.to_string())?,
-                &spec,
-            )
-            .map_err(|error| format!("{}: {}", error.pointer, error.detail))?;
-            Ok(format!("{{\"spec\":{}}}", Json::Object(spec).to_text()))
-        });
-        let problem = match spec {
-            Ok(_) if self.is_dry_run => None,
-            Ok(body) => match self
-                .patch_or_put(&["api", "v1", kind.plural(), name], patch, body)
-                .await
-            {
-                Err(CommandError::Refused {
-                    status: 400 | 409 | 413 | 422,
-                    detail,
-                }) => Some(detail),
-                other => other.map(|_| None)?,
-            },
-            Err(problem) => Some(problem),
-        };
-        if name != NO_PERMISSIONS || problem.is_some() {
-            self.record(kind.singular(), name, problem.as_deref())?;
-        }
-        Ok(problem.is_none())
-    }
-
-    async fn patch_or_put(
-        &self,
-        route: &[&str],
-        patch: Option<String>,
-        body: String,
-    ) -> Outcome<Value> {
-        if let Some(patch) = patch {
-            match self.send(Method::PATCH, route, patch).await {
-                Err(CommandError::Refused { status: 404, .. }) => {},
-                result => return result,
-            }
-        }
-        self.send(Method::PUT, route, body).await
-    }
-
-    pub(super) async fn policies(&mut self) -> Outcome {
-        self.put(
-            Kind::Policy,
-            NO_PERMISSIONS,
-            Ok(json!({"Version": "2012-10-17", "Statement": []})),
-        )
-        .await?;
-        for summary in self
-            .source
-            .all(
-                operation("ListPolicies", "/policies?pageSize=250", "policies"),
-                &[],
-            )
-            .await?
-        {
-            let name = string(&summary, "/policyName");
-            let document = self
-                .source
-                .get(
-                    operation("GetPolicy", "/policies/{}", "policyDocument"),
-                    &[name],
-                )
-                .await?;
-            let spec = serde_json::from_str(string(&document, ""))
-                .map_err(|error| format!("the document is not JSON: {error}"));
-            if self.put(Kind::Policy, &policy_name(name), spec).await? {
-                self.state.position.policies.insert(name.to_owned());
-            }
-        }
-        Ok(())
-    }
-
-    /// Lists the policies of a certificate or group. Without one of them, it could lack a `Deny`, so it is not imported.
-    pub(super) async fn attached_policies(
-        &self,
-        arn: &str,
-    ) -> Outcome<Result<Vec<String>, String>> {
-        let attached = self
-            .source
-            .all(
-                operation("ListAttachedPolicies", "/attached-policies/{}", "policies"),
-                &[arn],
-            )
+    pub(super) async fn types(&mut self) -> Outcome {
+        let page = self
+            .next_page(operation(
+                "ListThingTypes",
+                "/thing-types?maxResults=250",
+                "thingTypes",
+            ))
             .await?;
-        let names = attached.iter().map(|policy| string(policy, "/policyName"));
-        Ok(names
-            .map(|name| {
-                self.state
-                    .position
-                    .policies
-                    .contains(name)
-                    .then(|| policy_name(name))
-                    .ok_or_else(|| format!("its policy {name} was not imported"))
-            })
-            .collect())
-    }
-
-    /// A deprecated type accepts no new things, so deprecations follow in a later step.
-    pub(super) async fn types(&mut self, only_deprecations: bool) -> Outcome {
-        for one in self
-            .source
-            .all(
-                operation(
-                    "ListThingTypes",
-                    "/thing-types?maxResults=250",
-                    "thingTypes",
-                ),
-                &[],
-            )
-            .await?
-        {
-            let name = string(&one, "/thingTypeName");
-            if !only_deprecations {
-                let spec = json!({"description": at(&one, "/thingTypeProperties/thingTypeDescription"), "searchable": at(&one, "/thingTypeProperties/searchableAttributes"), "deprecated": null});
-                self.put(Kind::Type, name, Ok(spec)).await?;
-            } else if at(&one, "/thingTypeMetadata/deprecated") == true && !self.is_dry_run {
-                match self
-                    .send(
-                        Method::PATCH,
-                        &["api", "v1", "types", name],
-                        json!({"spec": {"deprecated": true}}).to_string(),
-                    )
-                    .await
-                {
-                    // The first step has listed a type that is missing.
-                    Ok(_)
-                    | Err(CommandError::Refused {
-                        status: 400 | 404, ..
-                    }) => {},
-                    Err(error) => return Err(error),
-                }
-            }
+        let planned = page.iter().map(|summary| {
+            let spec = json!({
+                "description": at(summary, "/thingTypeProperties/thingTypeDescription"),
+                "searchable": at(summary, "/thingTypeProperties/searchableAttributes"),
+                "deprecated": (at(summary, "/thingTypeMetadata/deprecated") == true).then_some(true),
+            });
+            (Key::new(TYPE, string(summary, "/thingTypeName")), Ok(resource(&spec, Vec::new())))
+        });
+        for (key, report) in self.submit(planned.collect()).await? {
+            self.record(key, report, Entry::Imported)?;
         }
         Ok(())
     }
 
     pub(super) async fn groups(&mut self) -> Outcome {
-        let mut children = BTreeMap::<String, Vec<Value>>::new();
-        for summary in self
-            .source
-            .all(
-                operation(
-                    "ListThingGroups",
-                    "/thing-groups?maxResults=250",
-                    "thingGroups",
-                ),
-                &[],
-            )
-            .await?
-        {
-            let group = self
-                .source
-                .get(
-                    operation("DescribeThingGroup", "/thing-groups/{}", ""),
-                    &[string(&summary, "/groupName")],
-                )
-                .await?;
-            children
-                .entry(string(&group, "/thingGroupMetadata/parentGroupName").to_owned())
-                .or_default()
-                .extend(Some(group).filter(Value::is_object));
-        }
-        let mut ready = children.remove("").unwrap_or_default();
-        while let Some(group) = ready
-            .pop()
-            .or_else(|| children.values_mut().find_map(Vec::pop))
-        {
-            let (name, parent, query) = (
-                string(&group, "/thingGroupName"),
-                at(&group, "/thingGroupMetadata/parentGroupName"),
-                at(&group, "/queryString"),
-            );
-            let policies = match parent.as_str() {
-                Some(parent) if self.state.position.groups.get(parent) != Some(&true) => {
-                    Err(format!("its parent {parent} was not imported"))
+        let list = operation(
+            "ListThingGroups",
+            "/thing-groups?maxResults=250",
+            "thingGroups",
+        );
+        let names = names_at(&self.source.all(list, &[]).await?, "/groupName");
+        let groups = read_each(&names, |name| self.read_group(name)).await?;
+        let mut waiting = Vec::new();
+        for (name, group) in names.iter().zip(groups) {
+            match group {
+                Ok(group) => waiting.push(group),
+                Err(failure) => {
+                    self.record(Key::new(GROUP, name), failure.into(), Entry::Imported)?
                 },
-                _ if query.is_string() => Ok(Vec::new()),
-                _ => {
-                    self.attached_policies(string(&group, "/thingGroupArn"))
-                        .await?
-                },
-            };
-            let spec = policies.map(|policies| {
-                json!({
-                    "description": at(&group, "/thingGroupProperties/thingGroupDescription"),
-                    "attributes": at(&group, "/thingGroupProperties/attributePayload/attributes"),
-                    "parent": parent,
-                    "query": query,
-                    "policies": Some(policies).filter(|all| !all.is_empty()),
-                })
-            });
-            let is_stored = self.put(Kind::Group, name, spec).await?;
-            if query.is_null() {
-                self.state
-                    .position
-                    .groups
-                    .insert(name.to_owned(), is_stored);
             }
-            ready.extend(children.remove(name).unwrap_or_default());
+        }
+
+        // Each round copies one level of the hierarchy. The last one reports the groups without a parent.
+        while !waiting.is_empty() {
+            let (mut ready, mut later): (Vec<_>, Vec<_>) = waiting.into_iter().partition(|group| {
+                group
+                    .parent()
+                    .is_none_or(|parent| self.state.get(GROUP, parent).is_some())
+            });
+            if ready.is_empty() {
+                ready.append(&mut later);
+            }
+            Box::pin(self.copy_groups(&ready)).await?;
+            waiting = later;
+        }
+        Ok(())
+    }
+
+    async fn read_group(&self, name: &str) -> Outcome<SourceGroup> {
+        let description = self.source.describe(DESCRIBE_GROUP, name).await?;
+        let policies = if at(&description, "/queryString").is_null() {
+            self.attached_policies(string(&description, "/thingGroupArn"))
+                .await?
+        } else {
+            Vec::new()
+        };
+        Ok(SourceGroup {
+            name: name.to_owned(),
+            description,
+            policies,
+        })
+    }
+
+    async fn copy_groups(&mut self, groups: &[SourceGroup]) -> Outcome {
+        let mut planned = Vec::new();
+        for group in groups {
+            let action = self
+                .catalog_policies(&group.policies)
+                .await?
+                .and_then(|mut requires| {
+                    let policies: Vec<_> = requires.iter().map(|key| key.name.clone()).collect();
+                    if let Some(parent) = group.parent() {
+                        self.state.dependency(GROUP, parent)?;
+                        requires.push(Key::new(GROUP, parent));
+                    }
+                    let properties = at(&group.description, "/thingGroupProperties");
+                    let spec = json!({
+                        "description": at(properties, "/thingGroupDescription"),
+                        "attributes": at(properties, "/attributePayload/attributes"),
+                        "parent": group.parent(),
+                        "query": at(&group.description, "/queryString"),
+                        "policies": policies,
+                    });
+                    Ok(resource(&spec, requires))
+                });
+            planned.push((Key::new(GROUP, &group.name), action));
+        }
+
+        for (group, (key, report)) in groups.iter().zip(self.submit(planned).await?) {
+            if at(&group.description, "/queryString").is_string() {
+                // Its members do not depend on it, even if it fails.
+                self.count(&key, &report)?;
+                self.remember(key, Entry::Imported)?;
+                continue;
+            }
+            let own = report
+                .fields
+                .get("policies")
+                .and_then(|text| serde_json::from_str(text).ok());
+            let mut policies: Vec<String> = own.unwrap_or_default();
+            policies.extend_from_slice(
+                self.state
+                    .group_policies(GROUP, group.parent().unwrap_or_default()),
+            );
+            self.record(key, report, Entry::Member { policies })?;
         }
         Ok(())
     }
 
     pub(super) async fn templates(&mut self) -> Outcome {
-        for summary in self
-            .optional_list(operation(
-                "ListProvisioningTemplates",
-                "/provisioning-templates?maxResults=250",
-                "templates",
-            ))
-            .await?
-        {
-            let name = string(&summary, "/templateName");
-            let one = self
-                .source
-                .get(
-                    operation(
-                        "DescribeProvisioningTemplate",
-                        "/provisioning-templates/{}",
-                        "",
-                    ),
-                    &[name],
-                )
-                .await?;
-            let hook = at(&one, "/preProvisioningHook/targetArn");
-            let document = serde_json::from_str::<Value>(string(&one, "/templateBody"))
-                .map_err(|error| format!("the body is not JSON: {error}"));
-            let spec = document.map(|mut document| {
-                let resources = document
-                    .get_mut("Resources")
-                    .and_then(Value::as_object_mut)
-                    .into_iter()
-                    .flatten();
-                for (_, resource) in resources {
-                    if let Some(Value::String(policy)) =
-                        resource.pointer_mut("/Properties/PolicyName")
-                    {
-                        *policy = policy_name(policy);
-                    }
-                }
-                json!({
-                    "document": document,
-                    "description": at(&one, "/description"),
-                    "enabled": at(&one, "/enabled") == true,
-                    "first_connect": at(&one, "/type") == "JITP",
-                    "role_arn": at(&one, "/provisioningRoleArn"),
-                    "hook": hook,
-                })
-            });
-            if self.put(Kind::Template, name, spec).await? && !hook.is_null() {
-                self.record("hook", string(hook, ""), Some("Umbel cannot call Lambda: add a URL under the function's name to `provisioning.hooks`"))?;
-            }
+        let list = operation(
+            "ListProvisioningTemplates",
+            "/provisioning-templates?maxResults=250",
+            "templates",
+        );
+        let names = names_at(&self.optional_list(TEMPLATE, list).await?, "/templateName");
+        let templates =
+            read_each(&names, |name| self.source.describe(DESCRIBE_TEMPLATE, name)).await?;
+
+        for (name, template) in names.iter().zip(templates) {
+            let key = Key::new(TEMPLATE, name);
+            let action = match template {
+                Ok(template) => Box::pin(self.plan_template(&key, &template)).await?,
+                Err(failure) => Err(failure),
+            };
+            let report = self.submit_one(&key, action).await?;
+            self.record(key, report, Entry::Imported)?;
         }
         Ok(())
     }
 
+    async fn plan_template(
+        &mut self,
+        key: &Key,
+        template: &Value,
+    ) -> Outcome<Result<Action, Failure>> {
+        let mut document: Value = match serde_json::from_str(string(template, "/templateBody")) {
+            Ok(document) => document,
+            Err(error) => {
+                return Ok(Err(Failure::Rejected(format!(
+                    "the body is not JSON: {error}"
+                ))));
+            },
+        };
+
+        let mut policies = Vec::new();
+        let parts = document.get_mut("Resources").and_then(Value::as_object_mut);
+        for (_, part) in parts.into_iter().flatten() {
+            if let Some(Value::String(name)) = part.pointer_mut("/Properties/PolicyName") {
+                policies.push(name.clone());
+                *name = policy_name(name);
+            }
+            // A document with parameters does not parse here. The cluster validates it.
+            if let Some(inline) = part.pointer_mut("/Properties/PolicyDocument")
+                && let Ok(imported) = policy::import(
+                    &inline
+                        .as_str()
+                        .map_or_else(|| inline.to_string(), str::to_owned),
+                )
+                && !imported.warnings.is_empty()
+            {
+                self.warning(key, &imported.warnings.join("; "))?;
+                *inline = imported.document.into();
+            }
+        }
+
+        let is_enabled = at(template, "/enabled") == true;
+        let is_first_connect = at(template, "/type") == "JITP";
+        if is_enabled && !is_first_connect {
+            self.warning(
+                key,
+                "its new certificates expire after one year: the firmware must renew them",
+            )?;
+        }
+        let spec = json!({
+            "document": document,
+            "description": at(template, "/description"),
+            "enabled": is_enabled,
+            "first_connect": is_first_connect,
+            "role_arn": at(template, "/provisioningRoleArn"),
+            "hook": at(template, "/preProvisioningHook/targetArn"),
+        });
+        Ok(self
+            .catalog_policies(&policies)
+            .await?
+            .map(|requires| resource(&spec, requires)))
+    }
+
+    pub(super) async fn events(&mut self) -> Outcome {
+        let describe = operation(
+            "DescribeEventConfigurations",
+            "/event-configurations",
+            "eventConfigurations",
+        );
+        let switches = match self.source.get(describe, &[]).await {
+            Err(CommandError::Refused { status: 404, .. }) => return Ok(()),
+            result => unless_fatal(result)?,
+        };
+        let action = switches.map(|switches| {
+            let enabled = EventType::ALL
+                .map(EventType::as_str)
+                .into_iter()
+                .filter(|name| at(&switches, &format!("/{}/Enabled", name.to_uppercase())) == true);
+            let spec: Map<_, _> = enabled
+                .map(|name| (name.to_owned(), Value::Bool(true)))
+                .collect();
+            resource(&Value::Object(spec), Vec::new())
+        });
+
+        let key = Key::new("setting", EVENTS_SETTING);
+        let mut report = self.submit_one(&key, action).await?;
+        // Other sources enable further types. A rule whose type is off gets its own warning.
+        report.warnings.clear();
+        let enabled = report.fields.iter().filter(|(_, value)| *value == "true");
+        self.state.position.events = enabled.map(|(name, _)| name.to_uppercase()).collect();
+        if report.fields.is_empty() {
+            return self.list_findings(&key, &report);
+        }
+        self.count(&key, &report)
+    }
+
     pub(super) async fn rules(&mut self) -> Outcome {
-        let sinks = self
-            .client
-            .get(&["api", "v1", "sinks"], &[("limit", "1000".to_owned())])
-            .await?;
-        let sinks: Vec<_> = items(&sinks, "items")
+        let sinks = self.local_list("sinks").await?;
+        let sinks: Vec<_> = sinks
+            .iter()
             .map(|sink| (string(sink, "/name").to_owned(), at(sink, "/spec").clone()))
             .collect();
-        for summary in self
-            .optional_list(operation(
-                "ListTopicRules",
-                "/rules?maxResults=250",
-                "rules",
-            ))
-            .await?
-        {
-            let name = string(&summary, "/ruleName");
-            let rule = self
-                .source
-                .get(operation("GetTopicRule", "/rules/{}", "rule"), &[name])
-                .await?;
-            let spec = rules::aws::to_spec(&rule, &sinks);
-            let may_need_any_device = spec.as_ref().is_ok_and(rules::aws::may_need_any_device);
-            if !self.put(Kind::Rule, name, spec).await? {
-                continue;
+        let list = operation("ListTopicRules", "/rules?maxResults=250", "rules");
+        let names = names_at(&self.optional_list(RULE, list).await?, "/ruleName");
+        let rules = read_each(&names, |name| self.source.describe(GET_RULE, name)).await?;
+
+        let mut planned = Vec::new();
+        let mut plans = Vec::new();
+        for (name, rule) in names.iter().zip(rules) {
+            let plan = rule.and_then(|rule| {
+                self.rule_options
+                    .plan(name, &rule, &sinks)
+                    .map_err(Failure::Rejected)
+            });
+            let action = plan
+                .as_ref()
+                .map(|plan| resource(&plan.spec, Vec::new()))
+                .map_err(Failure::clone);
+            planned.push((Key::new(RULE, name), action));
+            plans.push(plan.unwrap_or_default());
+        }
+
+        for (plan, (key, mut report)) in plans.into_iter().zip(self.submit(planned).await?) {
+            let enabled = &self.state.position.events;
+            if !plan.events.is_empty() && !plan.events.iter().any(|name| enabled.contains(*name)) {
+                report.warnings.push(format!(
+                    "it never fires, because the event type {} is off",
+                    plan.events.join(" or ")
+                ));
             }
-            if may_need_any_device {
-                let advice = "the payload chooses the device: set `any_device: true` if publishers name devices that their policy does not cover";
-                self.record("permissions of rule", name, Some(advice))?;
-            }
-            if at(&rule, "/awsIotSqlVersion") != SQL_VERSION {
-                self.record("SQL version of rule", name, Some("the rule now uses 2016-03-23: check its results with `umbel ctl rule test`"))?;
-            }
+            // A user who has set `any_device` has followed the advice.
+            let is_decided = report.fields.contains_key("any_device");
+            report.problems.extend(
+                plan.problems
+                    .into_iter()
+                    .filter(|problem| !(is_decided && problem.contains("`any_device"))),
+            );
+            report.warnings.extend(plan.warnings);
+            self.record(key, report, Entry::Imported)?;
         }
         Ok(())
     }
 
     /// Lists resources that the import does not copy.
     pub(super) async fn others(&mut self) -> Outcome {
-        for (list, kind, name, advice) in [
+        for (list, kind, pointer, advice) in [
             (
                 operation("ListCACertificates", "/cacertificates", "certificates"),
                 "CA",
                 "/certificateId",
-                "for just-in-time provisioning, register it with RegisterCACertificate",
+                "for just-in-time provisioning, register it with RegisterCACertificate; then add `--ignore CA`",
             ),
             (
                 operation("ListAuthorizers", "/authorizers/", "authorizers"),
@@ -349,20 +336,48 @@ impl Import {
                 "/jobId",
                 "let it finish, or create it again",
             ),
+            (
+                operation("ListJobs", "/jobs?status=SCHEDULED", "jobs"),
+                "job",
+                "/jobId",
+                "it is scheduled: create it again",
+            ),
         ] {
-            for one in self.optional_list(list).await? {
-                self.record(kind, string(&one, name), Some(advice))?;
+            let names = names_at(&self.optional_list(kind, list).await?, pointer);
+            let mut replaced = BTreeSet::new();
+            if kind == "authorizer" && !names.is_empty() {
+                replaced.extend(names_at(&self.local_list("authorizers").await?, "/name"));
+            }
+            for name in names.iter().filter(|name| !replaced.contains(*name)) {
+                self.problem(&Key::new(kind, name), advice)?;
             }
         }
-        Ok(())
+        self.list_unused_policies()
+    }
+
+    /// Lists resources that devices can connect without. A source that does not know the call has none.
+    async fn optional_list(&mut self, kind: &str, list: Operation) -> Outcome<Vec<Value>> {
+        match self.source.all(list, &[]).await {
+            Err(CommandError::Refused { status: 404, .. }) => {},
+            result => match unless_fatal(result)? {
+                Ok(all) => return Ok(all),
+                Err(failure) => self.problem(&Key::new("all", list.field), failure.detail())?,
+            },
+        }
+        self.state.position.unlisted.insert(kind.to_owned());
+        Ok(Vec::new())
     }
 }
 
-/// In Umbel, the policies `device` and `app` apply to all clients without a policy of their own.
-fn policy_name(name: &str) -> String {
-    if ["device", "app"].contains(&name) {
-        format!("aws:{name}")
-    } else {
-        name.to_owned()
+fn resource(spec: &Value, requires: Vec<Key>) -> Action {
+    Action::Resource {
+        spec: spec.to_string(),
+        requires,
     }
+}
+
+pub(super) fn names_at(list: &[Value], pointer: &str) -> Vec<String> {
+    list.iter()
+        .map(|item| string(item, pointer).to_owned())
+        .collect()
 }

@@ -1,15 +1,19 @@
 //! Reads an AWS account. It makes no call that changes anything.
 
-use std::{collections::BTreeMap, env, time::Duration};
+use std::{cell::Cell, collections::BTreeMap, env, time::Duration};
 
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use hyper::{Method, Request};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
-use umbel_core::backoff::{Backoff, Jitter};
+use umbel_core::{
+    backoff::{Backoff, Jitter},
+    import::{Failure, SourceId},
+};
 use umbel_pki::sigv4::{AccessKey, percent_encode};
 
-use super::AwsArgs;
+use super::{AwsArgs, Outcome, string};
 use crate::{
     clock,
     commands::{
@@ -29,6 +33,30 @@ pub(super) const ATTEMPTS: u32 = 8;
 const THROTTLED_ATTEMPTS: u32 = 22;
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
+const CONCURRENCY: usize = 16;
+/// Errors that concern the credentials or the account, and not the requested item.
+const FATAL_ERRORS: [&str; 4] = [
+    "ExpiredToken",
+    "UnrecognizedClient",
+    "InvalidSignature",
+    "Throttling",
+];
+
+pub(super) const GET_POLICY: Operation = operation("GetPolicy", "/policies/{}", "policyDocument");
+pub(super) const GET_RULE: Operation = operation("GetTopicRule", "/rules/{}", "rule");
+pub(super) const DESCRIBE_GROUP: Operation =
+    operation("DescribeThingGroup", "/thing-groups/{}", "");
+pub(super) const DESCRIBE_TEMPLATE: Operation = operation(
+    "DescribeProvisioningTemplate",
+    "/provisioning-templates/{}",
+    "",
+);
+pub(super) const DESCRIBE_CERTIFICATE: Operation = operation(
+    "DescribeCertificate",
+    "/certificates/{}",
+    "certificateDescription",
+);
+const FIRST_THING: Operation = operation("ListThings", "/things?maxResults=1", "things");
 
 /// A read-only call.
 #[derive(Clone, Copy)]
@@ -48,6 +76,34 @@ pub(super) const fn operation(
     Operation { name, path, field }
 }
 
+/// Separates the failure of one item from the errors that stop the import.
+pub(super) fn unless_fatal<T>(result: Outcome<T>) -> Outcome<Result<T, Failure>> {
+    match result {
+        Err(CommandError::Refused { status, detail })
+            if status != 429
+                && !FATAL_ERRORS
+                    .iter()
+                    .any(|name| detail.contains(&format!("source: {name}"))) =>
+        {
+            Ok(Err(Failure::Skipped(format!("{detail} ({status})"))))
+        },
+        result => result.map(Ok),
+    }
+}
+
+/// Reads items concurrently, and returns the results in order.
+pub(super) async fn read_each<'a, I, T, F: Future<Output = Outcome<T>>>(
+    items: &'a [I],
+    read: impl FnMut(&'a I) -> F,
+) -> Outcome<Vec<Result<T, Failure>>> {
+    stream::iter(items)
+        .map(read)
+        .buffered(CONCURRENCY)
+        .map(unless_fatal)
+        .try_collect()
+        .await
+}
+
 /// AWS has a quota for each operation. Throttling doubles the interval between calls, and each success shortens it a little.
 struct Pace {
     next: Instant,
@@ -60,7 +116,9 @@ pub(super) struct Source {
     key: AccessKey,
     region: String,
     control_url: String,
-    pub(super) data_url: String,
+    data_url: String,
+    /// A call has failed since the last check.
+    has_failed: Cell<bool>,
     paces: Mutex<BTreeMap<&'static str, Pace>>,
 }
 
@@ -102,6 +160,7 @@ impl Source {
             region: args.region.clone(),
             data_url: control_url.clone(),
             control_url,
+            has_failed: Cell::new(false),
             paces: Mutex::default(),
         };
         if args.endpoint_url.is_none() {
@@ -118,6 +177,76 @@ impl Source {
             source.data_url = format!("https://{}", address.as_str().unwrap_or_default());
         }
         Ok(source)
+    }
+
+    /// Finds the account ID in the ARN of any resource.
+    pub(super) async fn identify(&self) -> Outcome<SourceId> {
+        let mut account = None;
+        for (list, pointer) in [
+            (FIRST_THING, "/thingArn"),
+            (
+                operation("ListPolicies", "/policies?pageSize=1", "policies"),
+                "/policyArn",
+            ),
+            (
+                operation(
+                    "ListCertificates",
+                    "/certificates?pageSize=1",
+                    "certificates",
+                ),
+                "/certificateArn",
+            ),
+        ] {
+            let (page, _) = self.page(list, &[], None).await?;
+            account = page
+                .first()
+                .and_then(|item| string(item, pointer).split(':').nth(4))
+                .map(str::to_owned);
+            if account.is_some() {
+                break;
+            }
+        }
+        Ok(SourceId {
+            // The ARNs of every Umbel cluster have only zeros.
+            account: account.filter(|id| id.bytes().any(|digit| digit != b'0')),
+            region: self.region.clone(),
+            endpoint: self.data_url.clone(),
+        })
+    }
+
+    /// Fails if the recent failures came from an outage or from expired credentials, which can look like a 403 for one item.
+    pub(super) async fn check_after_failures(&self) -> Outcome {
+        if self.has_failed.take() {
+            self.page(FIRST_THING, &[], None).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads a resource that must exist.
+    pub(super) async fn describe(&self, operation: Operation, name: &str) -> Outcome<Value> {
+        let description = self.get(operation, &[name]).await?;
+        if description.is_null() {
+            let detail = format!("{} did not find it in the source", operation.name);
+            return Err(CommandError::Refused {
+                status: 404,
+                detail,
+            });
+        }
+        Ok(description)
+    }
+
+    /// Reads the shadow `THING` or `THING/SHADOW`.
+    pub(super) async fn shadow(&self, name: &str) -> Outcome<Option<String>> {
+        let arguments: Vec<_> = name.splitn(2, '/').collect();
+        let path = if arguments.len() > 1 {
+            "/things/{}/shadow?name={}"
+        } else {
+            "/things/{}/shadow"
+        };
+        let reply = self
+            .call(operation("GetThingShadow", path, ""), &arguments, None)
+            .await?;
+        Ok(reply.map(|reply| String::from_utf8_lossy(&reply.text).into_owned()))
     }
 
     /// Returns `null` if the resource does not exist.
@@ -189,7 +318,7 @@ impl Source {
     }
 
     /// Returns `None` if the resource in `arguments` does not exist.
-    pub(super) async fn call(
+    async fn call(
         &self,
         operation: Operation,
         arguments: &[&str],
@@ -207,11 +336,8 @@ impl Source {
             if turn > Instant::now() {
                 sleep_until(turn).await;
             }
-            let (attempts, error) = match self
-                .client
-                .send_to_aws(self.request(operation, arguments, cursor)?.map(Into::into))
-                .await
-            {
+            let request = self.request(operation, arguments, cursor)?.map(Into::into);
+            let (attempts, error) = match Box::pin(self.client.send_to_aws(request)).await {
                 Ok((reply, _))
                     if reply.status == 200 && reply.body.is_object()
                         || reply.status == 404 && !arguments.is_empty() =>
@@ -259,6 +385,7 @@ impl Source {
                 ),
             };
             if attempt + 1 >= attempts {
+                self.has_failed.set(true);
                 return Err(error);
             }
             sleep(BACKOFF.delay(attempt, 0)).await;
@@ -295,7 +422,7 @@ impl Source {
             url.extend([if url.contains('?') { "&" } else { "?" }, cursor]);
         }
         let request = match operation.name {
-            "ListAttachedPolicies" => Request::builder()
+            "ListAttachedPolicies" | "ListTargetsForPolicy" => Request::builder()
                 .method(Method::POST)
                 .header("content-length", 0),
             "ListPrincipalThings" => {

@@ -1,4 +1,4 @@
-//! The position of an import, saved after each page, and the list of what it could not take.
+//! The progress of one run, saved after each page. The cluster stores the record of earlier runs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,103 +8,231 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use umbel_core::import::{Failure, Key};
 
 use crate::terminal::escape_text;
 
-/// The summary repeats this many lines of the list.
+/// The summary repeats this many lines of a list.
 const LINES_SHOWN: usize = 100;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Position {
-    /// The source and the destination.
+    /// The source, the destination and the options.
     run: String,
     /// The index of the current step.
     pub(super) step: usize,
     pub(super) cursor: Option<String>,
     /// By kind.
     pub(super) counts: BTreeMap<String, u64>,
+    pub(super) deleted: BTreeMap<String, u64>,
     pub(super) problems: u64,
-    list_bytes: u64,
-    /// The policies that were imported.
-    pub(super) policies: BTreeSet<String>,
-    /// The static groups, and whether each was imported.
-    pub(super) groups: BTreeMap<String, bool>,
+    pub(super) warnings: u64,
+    /// The sizes of the problems, the warnings and the journal.
+    file_bytes: [u64; 3],
+    /// The source has so many policies that only the shared ones go into the catalog.
+    pub(super) prefers_inline: bool,
+    /// The enabled event types.
+    pub(super) events: BTreeSet<String>,
+    /// Kinds that the source did not list, so their deletions are unknown.
+    pub(super) unlisted: BTreeSet<String>,
+    /// The share of each catalog limit that a dry run has planned so far.
+    pub(super) planned: BTreeMap<String, usize>,
+}
+
+/// The facts about an item of the source that later steps need.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Entry {
+    Imported,
+    Failed(Failure),
+    /// A catalog policy, with its document.
+    Policy(String),
+    /// A policy that each of its certificates stores.
+    InlinePolicy {
+        is_used: bool,
+    },
+    /// A static group or a thing, with the policies of all its groups.
+    Member {
+        policies: Vec<String>,
+    },
+}
+
+pub(super) struct LineFile {
+    pub(super) path: PathBuf,
+    file: File,
+}
+
+impl LineFile {
+    fn open(path: PathBuf) -> io::Result<Self> {
+        let file = File::options().create(true).append(true).open(&path)?;
+        Ok(Self { path, file })
+    }
+
+    fn append(&mut self, line: &str) -> io::Result<()> {
+        self.file.write_all(format!("{line}\n").as_bytes())
+    }
+
+    fn lines(&self) -> io::Result<io::Lines<BufReader<File>>> {
+        Ok(BufReader::new(File::open(&self.path)?).lines())
+    }
+
+    pub(super) fn first_lines(&self) -> io::Result<Vec<String>> {
+        self.lines()?.take(LINES_SHOWN).collect()
+    }
 }
 
 pub(super) struct State {
     pub(super) position: Position,
     pub(super) is_resumed: bool,
-    pub(super) list_path: PathBuf,
+    pub(super) problems: LineFile,
+    pub(super) warnings: LineFile,
+    /// Restores `entries` after an interruption.
+    journal: LineFile,
+    /// By kind and name.
+    entries: BTreeMap<String, BTreeMap<String, Entry>>,
     position_path: PathBuf,
-    list: File,
 }
 
 impl State {
     pub(super) fn open(dir: &Path, prefix: &str, run: String, restart: bool) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
-        let (position_path, list_path) = (
-            dir.join(format!("{prefix}position.json")),
-            dir.join(format!("{prefix}problems.txt")),
-        );
-        let list = File::options().create(true).append(true).open(&list_path)?;
-        list.try_lock()
-            .map_err(|_locked| io::Error::other("another import uses this directory"))?;
-        // Starting again is always safe, so an unreadable position is ignored.
-        let saved = fs::read(&position_path)
-            .ok()
-            .and_then(|bytes| serde_json::from_slice::<Position>(&bytes).ok());
-        let length = list.metadata()?.len();
-        let saved =
-            saved.filter(|saved| !restart && saved.run == run && saved.list_bytes <= length);
-        let (is_resumed, position) = (
-            saved.is_some(),
-            saved.unwrap_or_else(|| Position {
+        let path = |name: &str| dir.join(format!("{prefix}{name}"));
+        let mut state = Self {
+            position: Position {
                 run,
                 ..Position::default()
-            }),
-        );
-        list.set_len(position.list_bytes)?;
-        Ok(Self {
-            position,
-            is_resumed,
-            list_path,
-            position_path,
-            list,
-        })
+            },
+            is_resumed: false,
+            problems: LineFile::open(path("problems.txt"))?,
+            warnings: LineFile::open(path("warnings.txt"))?,
+            journal: LineFile::open(path("journal.jsonl"))?,
+            entries: BTreeMap::new(),
+            position_path: path("position.json"),
+        };
+        let locked = state.problems.file.try_lock();
+        locked.map_err(|_locked| io::Error::other("another import uses this directory"))?;
+
+        // Starting again is always safe, so an unreadable position is ignored.
+        let sizes = state.file_bytes()?;
+        if !restart
+            && let Ok(bytes) = fs::read(&state.position_path)
+            && let Ok(saved) = serde_json::from_slice::<Position>(&bytes)
+            && saved.run == state.position.run
+            && saved
+                .file_bytes
+                .iter()
+                .zip(&sizes)
+                .all(|(saved, size)| saved <= size)
+        {
+            state.position = saved;
+            state.is_resumed = true;
+        }
+        for (file, bytes) in state.files().into_iter().zip(state.position.file_bytes) {
+            file.set_len(bytes)?;
+        }
+
+        for line in state.journal.lines()? {
+            let (key, entry): (Key, Entry) = serde_json::from_str(&line?).map_err(|error| {
+                io::Error::other(format!("the journal is damaged ({error}): add --restart"))
+            })?;
+            state
+                .entries
+                .entry(key.kind)
+                .or_default()
+                .insert(key.name, entry);
+        }
+        state.save()?;
+        Ok(state)
     }
 
-    /// Counts an item, or lists its problem.
-    pub(super) fn record(
-        &mut self,
-        kind: &str,
-        name: &str,
-        problem: Option<&str>,
-    ) -> io::Result<()> {
-        let Some(problem) = problem else {
-            *self.position.counts.entry(kind.to_owned()).or_default() += 1;
-            return Ok(());
-        };
+    fn files(&self) -> [&File; 3] {
+        [&self.problems.file, &self.warnings.file, &self.journal.file]
+    }
+
+    fn file_bytes(&self) -> io::Result<[u64; 3]> {
+        let [problems, warnings, journal] = self.files().map(File::metadata);
+        Ok([problems?.len(), warnings?.len(), journal?.len()])
+    }
+
+    pub(super) fn add_problem(&mut self, line: &str) -> io::Result<()> {
         self.position.problems += 1;
-        writeln!(
-            self.list,
-            "{}",
-            escape_text(&format!("{kind} {name}: {problem}"))
-        )
+        self.problems.append(&escape_text(line))
+    }
+
+    pub(super) fn add_warning(&mut self, line: &str) -> io::Result<()> {
+        self.position.warnings += 1;
+        self.warnings.append(&escape_text(line))
+    }
+
+    pub(super) fn get(&self, kind: &str, name: &str) -> Option<&Entry> {
+        self.entries.get(kind)?.get(name)
+    }
+
+    pub(super) fn all(&self, kind: &str) -> impl Iterator<Item = (&String, &Entry)> {
+        self.entries.get(kind).into_iter().flatten()
+    }
+
+    pub(super) fn set(&mut self, key: Key, entry: Entry) -> io::Result<()> {
+        self.journal
+            .append(&serde_json::to_string(&(&key, &entry))?)?;
+        self.entries
+            .entry(key.kind)
+            .or_default()
+            .insert(key.name, entry);
+        Ok(())
+    }
+
+    /// Returns an item that another one needs. A dependent item fails in the same way, because it could lack a `Deny`.
+    pub(super) fn dependency(&self, kind: &str, name: &str) -> Result<&Entry, Failure> {
+        let why = || format!("its {kind} {name} was not imported");
+        match self.get(kind, name) {
+            Some(Entry::Failed(Failure::Rejected(_))) => Err(Failure::Rejected(why())),
+            Some(Entry::Failed(_)) | None => Err(Failure::Skipped(why())),
+            Some(entry) => Ok(entry),
+        }
+    }
+
+    /// Returns the policies that a group or a thing has through groups.
+    pub(super) fn group_policies(&self, kind: &str, name: &str) -> &[String] {
+        if let Some(Entry::Member { policies }) = self.get(kind, name) {
+            return policies;
+        }
+        &[]
     }
 
     pub(super) fn save(&mut self) -> io::Result<()> {
-        self.position.list_bytes = self.list.metadata()?.len();
+        self.position.file_bytes = self.file_bytes()?;
         let temporary = self.position_path.with_extension("new");
         fs::write(&temporary, serde_json::to_vec(&self.position)?)?;
         fs::rename(temporary, &self.position_path)
     }
 
-    /// Deletes the position, so that the next run copies everything again. Returns the start of the list.
-    pub(super) fn finish(&self) -> io::Result<Vec<String>> {
+    /// Deletes the position, so that the next run reads everything again.
+    pub(super) fn finish(&self) -> io::Result<()> {
         fs::remove_file(&self.position_path)?;
-        BufReader::new(File::open(&self.list_path)?)
-            .lines()
-            .take(LINES_SHOWN)
-            .collect()
+        fs::remove_file(&self.journal.path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_resumes_with_exactly_its_saved_pages() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |run: &str| State::open(dir.path(), "", run.to_owned(), false).unwrap();
+        let mut state = open("east");
+        for name in ["saved", "unsaved"] {
+            state.save().unwrap();
+            state.set(Key::new("thing", name), Entry::Imported).unwrap();
+            state.add_problem(name).unwrap();
+        }
+        drop(state);
+
+        let state = open("east");
+        assert!(state.all("thing").map(|(name, _)| name).eq(["saved"]));
+        assert_eq!(state.problems.first_lines().unwrap(), ["saved"]);
+        drop(state);
+        assert_eq!(open("west").all("thing").count(), 0);
     }
 }

@@ -1,0 +1,223 @@
+//! Copies certificates with their attachments and inline policies, one page at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use serde_json::Value;
+use umbel_core::{
+    certificates::{INLINE_POLICY_BYTES_MAX, Status},
+    ids::Name,
+    import::{Action, CERTIFICATE, CertificateCopy, Failure, Key, Report, THING},
+    policy::{ImportedPolicy, check_inline_policy},
+};
+use umbel_pki::CertificateIdentity;
+
+use super::{
+    Import, Outcome, POLICY,
+    policies::{policy_key, policy_name},
+    resources::names_at,
+    source::{DESCRIBE_CERTIFICATE, operation, read_each},
+    state::Entry,
+    string,
+};
+
+/// The documents of inline policies, by their names in Umbel.
+type InlineDocuments = BTreeMap<String, String>;
+
+pub(super) struct SourceCertificate {
+    pem: String,
+    pub(super) status: Status,
+    pub(super) things: Vec<String>,
+    pub(super) policies: Vec<String>,
+}
+
+impl Import {
+    pub(super) async fn certificates(&mut self) -> Outcome {
+        let page = self
+            .next_page(operation(
+                "ListCertificates",
+                "/certificates?pageSize=250",
+                "certificates",
+            ))
+            .await?;
+        let certificates = read_each(&page, |summary| self.read_certificate(summary)).await?;
+        let readable: Vec<_> = certificates.iter().flatten().collect();
+        let inline = Box::pin(self.read_inline_policies(&readable)).await?;
+
+        let planned = page
+            .iter()
+            .zip(&certificates)
+            .map(|(summary, certificate)| {
+                let certificate = certificate.as_ref().map_err(Failure::clone);
+                let action =
+                    certificate.and_then(|certificate| self.plan_certificate(certificate, &inline));
+                (
+                    Key::new(CERTIFICATE, string(summary, "/certificateId")),
+                    action,
+                )
+            });
+        let planned = planned.collect();
+        let reports = self.submit(planned).await?;
+
+        let mut withdrawals = Vec::new();
+        for ((summary, certificate), (key, report)) in page.iter().zip(&certificates).zip(reports) {
+            // A withdrawal in the source must reach the copy of an earlier run.
+            let status = certificate
+                .as_ref()
+                .map_or_else(|_| status_of(summary), |certificate| certificate.status);
+            if let Some(failure) = &report.failure
+                && (status != Status::Active || matches!(failure, Failure::Rejected(_)))
+            {
+                withdrawals.push((
+                    key.clone(),
+                    Ok(Action::Withdraw(status.max(Status::Inactive))),
+                ));
+            }
+            if let Ok(certificate) = certificate {
+                self.predict_connects(&key, certificate, &report)?;
+            }
+            self.record(key, report, Entry::Imported)?;
+        }
+        for (key, report) in self.submit(withdrawals).await? {
+            self.list_findings(&key, &report)?;
+        }
+        Ok(())
+    }
+
+    async fn read_certificate(&self, summary: &Value) -> Outcome<SourceCertificate> {
+        let arn = string(summary, "/certificateArn");
+        let description = self
+            .source
+            .describe(DESCRIBE_CERTIFICATE, string(summary, "/certificateId"))
+            .await?;
+        let list = operation("ListPrincipalThings", "/principals/things", "things");
+        Ok(SourceCertificate {
+            pem: string(&description, "/certificatePem").to_owned(),
+            status: status_of(&description),
+            things: names_at(&self.source.all(list, &[arn]).await?, ""),
+            policies: self.attached_policies(arn).await?,
+        })
+    }
+
+    /// Copies the policies that cannot be inline to the catalog, and returns the others.
+    async fn read_inline_policies(
+        &mut self,
+        certificates: &[&SourceCertificate],
+    ) -> Outcome<InlineDocuments> {
+        let names = self.not_in_catalog(
+            certificates
+                .iter()
+                .flat_map(|certificate| &certificate.policies),
+        );
+        let mut policies = BTreeMap::new();
+        for (name, policy) in names.iter().zip(self.read_policies(&names).await?) {
+            match policy {
+                Ok(policy) => drop(policies.insert(name.clone(), policy)),
+                Err(failure) => self.record(policy_key(name), failure.into(), Entry::Imported)?,
+            }
+        }
+        self.copy_policies(&unfit_for_inline(certificates, &policies))
+            .await?;
+
+        let mut documents = InlineDocuments::new();
+        for (name, policy) in policies {
+            if self.not_in_catalog([&name]).is_empty() {
+                continue;
+            }
+            let key = policy_key(&name);
+            documents.insert(key.name.clone(), policy.document);
+            if !matches!(
+                self.state.get(POLICY, &key.name),
+                Some(Entry::InlinePolicy { is_used: true })
+            ) {
+                let report = Report {
+                    warnings: policy.warnings,
+                    ..Report::default()
+                };
+                self.count(&Key::new("inline policy", &key.name), &report)?;
+                self.remember(key, Entry::InlinePolicy { is_used: true })?;
+            }
+        }
+        Ok(documents)
+    }
+
+    fn plan_certificate(
+        &self,
+        certificate: &SourceCertificate,
+        inline: &InlineDocuments,
+    ) -> Result<Action, Failure> {
+        let der = CertificateDer::from_pem_slice(certificate.pem.as_bytes())
+            .map_err(|_missing| Failure::Skipped("the source has no PEM text of it".to_owned()))?;
+        CertificateIdentity::from_certificate(&der).map_err(Failure::rejected)?;
+
+        let mut failures = Vec::new();
+        let mut is_imported = |kind: &str, name: &str| match self.state.dependency(kind, name) {
+            Ok(_) => true,
+            Err(failure) => {
+                failures.push(failure);
+                false
+            },
+        };
+        let things = certificate
+            .things
+            .iter()
+            .filter(|name| is_imported(THING, name))
+            .cloned()
+            .collect();
+        let mut policies = BTreeMap::new();
+        for name in certificate.policies.iter().map(|name| policy_name(name)) {
+            if is_imported(POLICY, &name) {
+                let document = inline.get(&name).cloned().unwrap_or_default();
+                policies.insert(name, document);
+            }
+        }
+
+        if let Some(failure) = failures
+            .into_iter()
+            .max_by_key(|failure| matches!(failure, Failure::Rejected(_)))
+        {
+            if certificate.status == Status::Active {
+                return Err(failure);
+            }
+            // Umbel may trust its CA, so it needs the status. The remaining policies could lack a `Deny`.
+            policies.clear();
+        }
+        Ok(Action::Certificate(CertificateCopy {
+            pem: certificate.pem.clone(),
+            status: certificate.status,
+            things,
+            policies,
+        }))
+    }
+}
+
+fn unfit_for_inline(
+    certificates: &[&SourceCertificate],
+    policies: &BTreeMap<String, ImportedPolicy>,
+) -> Vec<String> {
+    let mut unfit = BTreeSet::new();
+    for certificate in certificates {
+        let mut bytes = 0;
+        for (name, policy) in certificate
+            .policies
+            .iter()
+            .filter_map(|name| policies.get_key_value(name))
+        {
+            let is_valid = Name::parse(&policy_name(name))
+                .is_ok_and(|name| check_inline_policy(&name, &policy.document).is_ok());
+            if is_valid && bytes + policy.document.len() <= INLINE_POLICY_BYTES_MAX {
+                bytes += policy.document.len();
+            } else {
+                unfit.insert(name.clone());
+            }
+        }
+    }
+    unfit.into_iter().collect()
+}
+
+/// A certificate in a transfer between accounts is inactive.
+fn status_of(certificate: &Value) -> Status {
+    string(certificate, "/status")
+        .parse()
+        .unwrap_or(Status::Inactive)
+}

@@ -1,0 +1,173 @@
+//! Predicts which devices can connect after the cut-over. One working certificate is enough for a device.
+
+use serde_json::Value;
+use umbel_core::{
+    certificates::Status,
+    ids::DeviceId,
+    import::{Action, CERTIFICATE, Failure, Fields, Key, Report, THING, names_in},
+    policy::Policy,
+};
+
+use super::{Import, Outcome, POLICY, at, certificates::SourceCertificate, state::Entry};
+
+/// The journal's kind for the best result of a thing's certificates. `Skipped` means that the source has disabled it.
+const DEVICE: &str = "device";
+
+impl Import {
+    pub(super) fn predict_connects(
+        &mut self,
+        key: &Key,
+        certificate: &SourceCertificate,
+        report: &Report,
+    ) -> Outcome {
+        let is_active = certificate.status == Status::Active;
+        let to_entry = |obstacle: Option<String>| match obstacle {
+            None => Entry::Imported,
+            Some(why) if is_active => Entry::Failed(Failure::Rejected(format!("{key}: {why}"))),
+            Some(why) => Entry::Failed(Failure::Skipped(format!("{key}: {why}"))),
+        };
+        for thing in &certificate.things {
+            let obstacle = self.obstacle(report, Some(thing));
+            if let Some(why) = obstacle
+                .as_ref()
+                .filter(|_| is_active && report.failure.is_none())
+            {
+                self.warning(key, &format!("it cannot connect as {thing}: {why}"))?;
+            }
+            self.update_device(thing, to_entry(obstacle))?;
+        }
+        if !is_active || report.failure.is_some() {
+            return Ok(());
+        }
+
+        let obstacle = if certificate.things.is_empty() {
+            self.obstacle(report, None)
+        } else {
+            Some("its policy allows this client ID, but it is attached to another thing: attach it to this one too".to_owned())
+        };
+        if let Some(why) = obstacle.as_ref().filter(|_| certificate.things.is_empty()) {
+            let detail = format!("it cannot connect: {why}");
+            if certificate.policies.is_empty() {
+                return self.warning(key, &detail);
+            }
+            self.problem(key, &detail)?;
+        }
+
+        let documents = self.documents(&report.fields, None).unwrap_or_default();
+        let clients: Vec<_> = documents.into_iter().flat_map(allowed_client_ids).collect();
+        for client in &clients {
+            if !certificate.things.contains(client) && self.state.get(THING, client).is_some() {
+                self.update_device(client, to_entry(obstacle.clone()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why a certificate cannot connect.
+    fn obstacle(&self, report: &Report, thing: Option<&str>) -> Option<String> {
+        if let Some(why) = report
+            .failure
+            .as_ref()
+            .map(Failure::detail)
+            .or(report.unusable.as_deref())
+        {
+            return Some(why.to_owned());
+        }
+        if thing
+            .is_some_and(|thing| !names_in(&report.fields, THING).any(|(name, _)| name == thing))
+        {
+            return Some("it was detached in Umbel".to_owned());
+        }
+
+        let documents = self.documents(&report.fields, thing)?;
+        let policy = Policy::merge(documents.into_iter().flat_map(Policy::parse));
+        let thing = thing.and_then(|thing| DeviceId::parse(thing).ok());
+        (!policy.can_connect(thing.as_ref())).then(|| "no policy allows iot:Connect".to_owned())
+    }
+
+    /// Returns the policies of a certificate and of its thing's groups, or `None` if a user has attached one that the source lacks.
+    fn documents<'a>(&'a self, fields: &'a Fields, thing: Option<&str>) -> Option<Vec<&'a str>> {
+        let inherited = self.state.group_policies(THING, thing.unwrap_or_default());
+        let policies =
+            names_in(fields, POLICY).chain(inherited.iter().map(|name| (name.as_str(), "")));
+        let documents = policies.map(|(name, inline)| match self.state.get(POLICY, name) {
+            _ if !inline.is_empty() => Some(inline),
+            Some(Entry::Policy(document)) => Some(document.as_str()),
+            Some(_) | None => None,
+        });
+        documents.collect()
+    }
+
+    fn update_device(&mut self, thing: &str, entry: Entry) -> Outcome {
+        let rank = |entry: &Entry| {
+            (
+                matches!(entry, Entry::Imported),
+                matches!(entry, Entry::Failed(Failure::Rejected(_))),
+            )
+        };
+        if self
+            .state
+            .get(DEVICE, thing)
+            .is_some_and(|known| rank(known) >= rank(&entry))
+        {
+            return Ok(());
+        }
+        self.remember(Key::new(DEVICE, thing), entry)
+    }
+
+    pub(super) async fn list_offline_devices(&mut self) -> Outcome {
+        let things: Vec<_> = self
+            .state
+            .all(THING)
+            .map(|(name, _)| Key::new(DEVICE, name))
+            .collect();
+        let mut devices = 0;
+        for key in &things {
+            match self.state.get(DEVICE, &key.name).cloned() {
+                Some(Entry::Failed(Failure::Rejected(why))) => {
+                    self.problem(key, &format!("it cannot connect with {why}"))?
+                },
+                Some(Entry::Failed(failure)) => {
+                    self.warning(
+                        key,
+                        &format!(
+                            "as in the source, it cannot connect with {}",
+                            failure.detail()
+                        ),
+                    )?;
+                },
+                Some(_) => devices += 1,
+                None => self.warning(
+                    key,
+                    "no certificate is attached to it, so it needs another credential to connect",
+                )?,
+            }
+        }
+        if self.state.all(CERTIFICATE).next().is_none() {
+            return Ok(());
+        }
+
+        let key = Key::new("cluster", "listeners");
+        let report = self
+            .submit_one(&key, Ok(Action::CheckListeners { devices }))
+            .await?;
+        self.list_findings(&key, &report)
+    }
+}
+
+/// Returns the client IDs that the `Allow` statements of a policy name.
+fn allowed_client_ids(document: &str) -> Vec<String> {
+    let document: Value = serde_json::from_str(document).unwrap_or_default();
+    one_or_more(at(&document, "/Statement"))
+        .iter()
+        .filter(|statement| at(statement, "/Effect") == "Allow")
+        .flat_map(|statement| one_or_more(at(statement, "/Resource")))
+        .filter_map(|resource| Some(resource.as_str()?.split_once(":client/")?.1.to_owned()))
+        .collect()
+}
+
+fn one_or_more(value: &Value) -> &[Value] {
+    value
+        .as_array()
+        .map_or_else(|| std::slice::from_ref(value), Vec::as_slice)
+}
