@@ -49,10 +49,21 @@ class Client:
         response = self.socket.recv(4096)
         return response[1:] if response[1] > 127 else response
 
-    def may_publish(self, topic):
-        response = self.request(0x32, text(topic) + b"\0\1\0{}")
+    def may_publish(self, topic, payload=b"{}"):
+        response = self.request(0x32, text(topic) + b"\0\1\0" + payload)
         assert response[0] != 0xE0, "disconnected"
         return response[4:5] < b"\x80"
+
+    def may_subscribe(self, topic):
+        assert self.code == 0
+        return self.request(0x82, b"\0\1\0" + text(topic) + b"\0")[-1] < 0x80
+
+    def call(self, topic, request):
+        """Returns the response of a service topic."""
+        assert self.may_subscribe(f"{topic}/accepted")
+        assert self.may_subscribe(f"{topic}/rejected")
+        response = self.request(0x30, text(topic) + b"\0" + json.dumps(request).encode())
+        return json.loads(response[response.index(b'{"') :])
 
     def is_disconnected(self):
         return self.socket.recv(4096)[:1] in (b"\xe0", b"")

@@ -24,7 +24,7 @@ def eventually(probe):
     return result
 
 
-def certificate(folder, subject="CN=AWS IoT Certificate", issuer=None):
+def certificate(folder, subject="CN=AWS IoT Certificate", issuer=None, days=9000):
     """Signs a certificate with a key that is then discarded."""
     key, now = ec.generate_private_key(ec.SECP256R1()), datetime.datetime.now(datetime.UTC)
     signed = (
@@ -35,7 +35,7 @@ def certificate(folder, subject="CN=AWS IoT Certificate", issuer=None):
             x509.random_serial_number(),
         )
         .not_valid_before(now - datetime.timedelta(days=1))
-        .not_valid_after(now + datetime.timedelta(days=9000))
+        .not_valid_after(now + datetime.timedelta(days=days))
     )
     signed = signed.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
     fingerprint = signed.fingerprint(hashes.SHA256()).hex()

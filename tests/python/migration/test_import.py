@@ -28,6 +28,7 @@ DOORS = policy(
 LISTS = {
     "/provisioning-templates": {"templates": [{"templateName": "doors"}]},
     "/cacertificates": {},
+    "/event-configurations": {},
     "/authorizers/": {"authorizers": [{"authorizerName": "legacy"}]},
 }
 TEMPLATE = {

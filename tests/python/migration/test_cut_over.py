@@ -1,0 +1,270 @@
+"""Moves untidy accounts. Runs before test_import.py, whose certificates without a source every import would list."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+from account import Account
+from stand_ins import eventually, serve, statement
+
+CONNECT, EVERYTHING = statement("Connect", "client/*"), statement("*", "*")
+UNSUPPORTED = statement("*", "*", "Deny", StringEquals={"aws:SourceVpc": "a"})
+FUNCTION = "arn:aws:lambda:eu-central-1:000000000001:function:store"
+
+
+def subjects(summary, field="problems"):
+    return {line.split(": ")[0] for line in summary[field]}
+
+
+def webhook(node, name):
+    """Returns an `http` action, and the bodies that it receives."""
+    url, bodies = serve(lambda _: (200, {}))
+    node.put(f"sinks/{name}", type="webhook", url=url, format="plain")
+    return {"http": {"url": url}}, bodies
+
+
+def republish(topic):
+    return {"republish": {"topic": topic, "roleArn": "r"}}
+
+
+def template(policy, **fields):
+    certificate = {"CertificateId": {"Ref": "AWS::IoT::Certificate::Id"}}
+    resources = {
+        "thing": {"Type": "AWS::IoT::Thing", "Properties": {"ThingName": {"Ref": "Name"}}},
+        "certificate": {"Type": "AWS::IoT::Certificate", "Properties": certificate},
+        "policy": {"Type": "AWS::IoT::Policy", "Properties": {"PolicyName": policy}},
+    }
+    return {"templateBody": json.dumps({"Parameters": {"Name": {"Type": "String"}}, "Resources": resources}), **fields}
+
+
+def state(node, thing):
+    return json.load(node.boto("iot-data").get_thing_shadow(thingName=thing)["payload"])["state"]
+
+
+def update(node, thing, **sections):
+    node.boto("iot-data").update_thing_shadow(thingName=thing, payload=json.dumps({"state": sections}))
+
+
+@pytest.fixture(scope="module")
+def untidy(node):
+    account = Account(node, 1)
+    wide, device = account.policy("u-wide", EVERYTHING), account.device
+    jobs = {"Effect": "Allow", "Action": "iotjobsdata:*", "Resource": "*"}
+    others = {"Effect": "Allow", "Action": "iot:Publish", "NotResource": f"{account.arn}topic/u/secret"}
+    shared = statement("Subscribe", "topicfilter/$share/workers/u/+")
+    domain = statement("Connect", "client/*", StringEquals={"iot:DomainName": "iot.example.com"})
+    fleet = SimpleNamespace(
+        jobs=device("u-jobs", account.policy("u-jobs", CONNECT, jobs)),
+        idle=device("u-idle", account.policy("u-idle", CONNECT, statement("Subscribe", "topic/u/orders"))),
+        others=device("u-others", account.policy("u-others", CONNECT, others)),
+        domain=device("u-domain", account.policy("u-domain", domain)),
+        worker=account.certificate([], [account.policy("u-worker", CONNECT, shared)]),
+        pump=account.certificate([], [account.policy("u-pump", statement("Connect", "client/u-pump"))]),
+        meters=account.certificate([account.thing("u-meter-1"), account.thing("u-meter-2")], [wide]),
+        old=device("u-rotated", wide),
+        new=device("u-rotated", wide),
+        expired=device("u-rotated", wide, days=-0.5),
+        tracker=device("u-tracker", wide),
+    )
+    account.thing("u-pump")
+    for number in range(1001):
+        account.policy(f"u-own-{number}", CONNECT, statement("Publish", f"topic/u/own/{number}"))
+    fleet.own = device("u-own", "u-own-1000")
+    fleet.member = account.certificate([account.thing("u-member", [account.group("u-group", ["u-own-1"])])], [])
+    account.shadow("u-tracker", 4, desired={"interval": 60})
+
+    http, fleet.posts = webhook(node, "u-erp")
+    url, fleet.calls = serve(lambda _: (202, {}))
+    node.put("sinks/u-lambda", type="lambda", region=account.region, url=url, access_key_id="a", secret_access_key="b")
+    account.events = ["THING"]
+    account.rule("u_welcome", "SELECT thingName FROM '$aws/events/thing/u-new/created'", http)
+    account.rule("u_lambda", "SELECT {'device': topic(3)} FROM 'u/call/+'", {"lambda": {"functionArn": FUNCTION}})
+    lookup = "SELECT get_thing_shadow('u-tracker', 'r').state.desired.interval AS known FROM 'u/call/+'"
+    account.rule("u_lake", lookup, {"firehose": {"deliveryStreamName": "l"}}, errorAction={"cloudwatchLogs": {}})
+    accepted = "$aws/things/u-tracker/shadow/get/accepted"
+    account.rule("u_trim", f"SELECT state.desired.interval AS cfg FROM '{accepted}'", republish("${topic()}/cfg"))
+    account.rule("u_trimmed", f"SELECT * FROM '{accepted}/cfg'", http)
+    summary = republish("$$aws/things/u-summary/shadow/update")
+    account.rule("u_sum", "SELECT state FROM '$aws/things/+/shadow/name/u/update/accepted'", summary)
+
+    fleet.summary = account.migrate("--map-action", "firehose=u-erp", "--drop-action", "cloudwatchLogs")
+    return fleet
+
+
+def test_untidy_policies_allow_what_they_allowed(node, untidy):
+    assert not node.connect("u-jobs", untidy.jobs).may_subscribe("#")
+    assert not node.connect("u-idle", untidy.idle).may_subscribe("u/orders")
+    assert "inline policy u-idle" in subjects(untidy.summary, "warnings")
+    assert node.connect("u-worker", untidy.worker).may_subscribe("$share/workers/u/+")
+    assert node.connect("u-domain", untidy.domain).code == 0
+    others = node.connect("u-others", untidy.others)
+    assert [others.may_publish(topic) for topic in ["u/open", "u/secret"]] == [True, False]
+
+
+def test_untidy_attachments_connect(node, untidy):
+    for name, certificate in [("u-pump", untidy.pump), ("u-meter-1", untidy.meters), ("u-meter-2", untidy.meters)]:
+        assert node.connect(name, certificate).code == 0
+    for certificate in [untidy.old, untidy.new]:
+        assert node.connect("u-rotated-jobs", certificate, persistent=True).code == 0
+    main = node.connect("u-rotated", untidy.new)
+    assert node.connect("", untidy.new).code == 0
+    assert main.may_publish("u/alive")
+
+
+def test_a_policy_per_device_stays_out_of_the_catalog(node, untidy):
+    names = {item["name"] for item in node.api("GET", "policies?limit=1000")["items"]}
+    assert {name for name in names if name.startswith("u-")} == {"u-wide", "u-own-1"}
+    own = node.connect("u-own", untidy.own)
+    assert [own.may_publish(f"u/own/{number}") for number in [1000, 1]] == [True, False]
+    assert node.connect("u-member", untidy.member).may_publish("u/own/1")
+
+
+def test_rules_reach_their_consumers(node, untidy):
+    tracker = node.connect("u-tracker", untidy.tracker)
+    node.api("PUT", "devices/u-new", {})
+    assert tracker.may_publish("u/call/7")
+    assert tracker.may_publish("$aws/things/u-tracker/shadow/get")
+    eventually(lambda: all(body in untidy.posts for body in [{"thingName": "u-new"}, {"known": 60}, {"cfg": 60}]))
+    eventually(lambda: {"device": "7"} in untidy.calls)
+
+    update(node, "u-summary", reported={"0": 1})
+    for number in range(130):
+        report = json.dumps({"state": {"reported": {number: 1}}}).encode()
+        assert tracker.may_publish(f"$aws/things/u-sensor-{number}/shadow/name/u/update", report)
+    eventually(lambda: len(state(node, "u-summary")["reported"]) == 130)
+
+
+def test_the_dry_run_lists_everything_that_would_not_work(node):
+    account = Account(node, 2)
+    wide = account.policy("d-wide", EVERYTHING)
+    account.device("d-expired", wide, days=-0.5)
+    account.device("d-mute", account.policy("d-mute", statement("Publish", "topic/d")))
+    rejected = account.device("d-vpc", wide, account.policy("d-vpc", UNSUPPORTED))
+    account.device("d-hub", account.policy("d-hub", statement("Connect", f"client/{account.thing('d-leaf')}")))
+    account.shadow(account.thing("d-large"), 1, reported={"log": "x" * 9000})
+    account.forbidden.add(f"/things/{account.thing('d-forbidden')}/shadow")
+    account.shadow(account.thing("d-readable"), 1, reported={"ok": True})
+    account.templates["d-hook"] = template(wide, enabled=True, preProvisioningHook={"targetArn": FUNCTION})
+    account.templates["d-orphan"] = template("d-missing")
+    account.rule("d_queue", "SELECT * FROM 'd'", {"kinesis": {"streamName": "s"}})
+    account.jobs["d-tonight"] = "SCHEDULED"
+
+    assert subjects(account.migrate(code=3)) == {
+        *(f"device d-{name}" for name in ["expired", "mute", "vpc", "leaf"]),
+        *("policy d-vpc", "policy d-missing", f"certificate {rejected.id}", "shadow d-large", "shadow d-forbidden"),
+        *("template d-hook", "template d-orphan", "rule d_queue", "job d-tonight"),
+    }
+    assert state(node, "d-readable") == {"reported": {"ok": True}}
+
+
+def test_the_dry_run_adds_up_the_limits_of_the_catalog(node):
+    account = Account(node, 3)
+    for number in range(101):
+        account.group(f"l-{number}", queryString=f"attributes.floor:{number}")
+    assert account.run("--dry-run", code=3)["problems"] == [
+        "group l-100: the catalog is full: it holds at most 100 groups with a query"
+    ]
+    assert "group l-100" in subjects(account.run("--dry-run", "--ignore", "group/l-100"), "warnings")
+    assert not [item for item in node.api("GET", "groups")["items"] if item["name"].startswith("l-")]
+
+
+def test_a_repeat_takes_changes_and_runs_no_rules(node):
+    account = Account(node, 4)
+    http, alarms = webhook(node, "r-alarms")
+    account.events = ["THING"]
+    account.shadow(account.thing("r-oven"), 50, desired={"tenant": "former"})
+    account.rule("r_shadow", "SELECT state.tenant AS tenant FROM '$aws/things/r-oven/shadow/update/delta'", http)
+    account.rule("r_thing", "SELECT operation FROM '$aws/events/thing/r-oven/+'", http)
+    account.migrate()
+
+    account.shadow(account.thing("r-oven", attributes={"floor": "2"}), 2, desired={"tenant": "present"})
+    assert account.migrate("--shadows-only")["imported"] == {"shadow": 1}
+    assert state(node, "r-oven")["desired"] == {"tenant": "present"}
+    account.migrate()
+    assert node.api("GET", "devices/r-oven")["attributes"] == {"floor": "2"}
+    update(node, "r-oven", desired={"tenant": "own"})
+    eventually(lambda: {"tenant": "own"} in alarms)
+    assert alarms == [{"tenant": "own"}]
+
+    account.shadow("r-oven", 99, desired={"tenant": "next"})
+    assert subjects(account.migrate(code=3)) == {"shadow r-oven"}
+    assert state(node, "r-oven")["desired"] == {"tenant": "own"}
+    account.migrate("--overwrite", "shadow/r-oven")
+    assert state(node, "r-oven")["desired"] == {"tenant": "next"}
+
+
+def test_a_repeat_keeps_the_withdrawals_of_both_sides(node):
+    account, iot = Account(node, 5), node.boto("iot")
+    wide = account.policy("w-wide", EVERYTHING)
+    fleet = {name: account.device(name, wide) for name in ["w-inactive", "w-detached", "w-stricter"]}
+    fleet["w-narrowed"] = account.device("w-narrowed", account.policy("w-narrowed", EVERYTHING))
+    account.thing("w-deleted")
+    account.rule("w_copy", "SELECT * FROM 'w'", republish("w/copy"))
+    account.migrate()
+
+    iot.update_certificate(certificateId=fleet["w-inactive"].id, newStatus="INACTIVE")
+    node.api("DELETE", f"certificates/{fleet['w-detached'].id}/policies/{wide}")
+    node.put("policies/w-narrowed", Version="2012-10-17", Statement=[statement("Publish", "topic/w")])
+    node.api("DELETE", "devices/w-deleted")
+    iot.disable_topic_rule(ruleName="w_copy")
+    fleet["w-stricter"].policies = [account.policy("w-vpc", CONNECT, UNSUPPORTED)]
+    assert subjects(account.migrate(code=3)) >= {"thing w-deleted", *(f"device {name}" for name in fleet)}
+    assert all(node.connect(name, certificate).code != 0 for name, certificate in fleet.items())
+    assert iot.get_topic_rule(ruleName="w_copy")["rule"]["ruleDisabled"]
+
+    account.policy("w-vpc", CONNECT)
+    account.migrate(code=3)
+    assert [name for name, certificate in fleet.items() if node.connect(name, certificate).code == 0] == ["w-stricter"]
+
+
+def test_deletions_are_listed_and_applied_only_for_their_source(node):
+    east, west = Account(node, 6), Account(node, 6, "eu-west-1")
+    kept = east.device("e-kept", east.policy("regional", CONNECT, statement("Publish", "topic/east")))
+    other = west.device("e-west", west.policy("regional", CONNECT, statement("Publish", "topic/west")))
+    scrapped = east.device("gone", east.policy("gone", EVERYTHING))
+    east.group("gone-child", parent=east.group("gone"))
+    east.types["gone"], east.templates["gone"] = {"thingTypeName": "gone"}, template("gone")
+    east.shadow("e-kept", 4, "gone", desired={"open": True})
+    east.rule("gone", "SELECT * FROM 'east'", republish("debug"))
+    east.migrate()
+    assert west.migrate("--delete")["deleted"] == {}
+
+    del east.things["gone"], east.policies["gone"], east.certificates[scrapped.id]
+    east.groups, east.types, east.templates, east.shadows, east.rules = {}, {}, {}, {}, {}
+    deleted = [f"{kind} gone" for kind in ["thing", "policy", "group", "type", "template", "rule"]]
+    deleted += ["group gone-child", "shadow e-kept/gone", f"certificate {scrapped.id}"]
+    assert subjects(east.migrate(code=3)) == {f"deletion of {item}" for item in deleted}
+    assert sum(east.migrate("--delete")["deleted"].values()) == len(deleted)
+
+    east.migrate()
+    assert node.connect("gone", scrapped).code != 0
+    assert node.boto("iot-data").list_named_shadows_for_thing(thingName="e-kept")["results"] == []
+    for collection in ["devices", "policies", "groups", "types", "templates", "rules"]:
+        assert "gone" not in [
+            item.get("name", item.get("id")) for item in node.api("GET", f"{collection}?limit=1000")["items"]
+        ]
+    for name, certificate, allowed in [("e-kept", kept, "east"), ("e-west", other, "west")]:
+        client = node.connect(name, certificate)
+        assert [topic for topic in ["east", "west"] if client.may_publish(topic)] == [allowed]
+
+
+def test_a_claim_provisions_new_devices_but_no_imported_one(node):
+    node.run("ca", "import", "default", "--dir", "ca")
+    account = Account(node, 7)
+    wide = account.policy("p-wide", EVERYTHING)
+    account.device("p-imported", wide)
+    account.templates["p"] = template(wide, enabled=True)
+    claim = account.certificate([], [wide])
+    assert "template p" in subjects(account.migrate(), "warnings")
+
+    client = node.connect("p-factory", claim)
+    keys = client.call("$aws/certificates/create/json", {})
+
+    def provision(name):
+        request = {"certificateOwnershipToken": keys["certificateOwnershipToken"], "parameters": {"Name": name}}
+        return client.call("$aws/provisioning-templates/p/provision/json", request)
+
+    assert provision("p-imported")["statusCode"] == 409
+    assert provision("p-new")["thingName"] == "p-new"
+    (file := node.folder / "p-new.pem").write_text(keys["certificatePem"] + keys["privateKey"])
+    assert node.connect("p-new-jobs", SimpleNamespace(files=[file])).code == 0
