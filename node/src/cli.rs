@@ -100,7 +100,7 @@ pub struct DevArgs {
     /// Additional names or addresses for the server certificate.
     #[arg(long = "name", value_name = "NAME")]
     pub names: Vec<String>,
-    /// Apply a profile and open its listeners: hive-cam, f2, faces, or a file. Can be repeated.
+    /// Apply a profile and open its listeners: hive-cam, f2, faces, zigbee2mqtt, tasmota, chirpstack, or a file. Can be repeated.
     #[arg(long = "profile", value_name = "NAME|FILE")]
     pub profiles: Vec<String>,
 }

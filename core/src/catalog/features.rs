@@ -40,6 +40,10 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
     } else if kind == Kind::Configuration {
         crate::configurations::has_schema_of_0_4(&crate::json::members(spec).ok()?)
             .then_some("a keyword of this schema")
+    } else if kind == Kind::Profile {
+        crate::profiles::spec::needs_0_4(spec)
+    } else if kind == Kind::Stream && spec.contains("\"metric_prefix\"") {
+        Some("metric_prefix")
     } else if kind == Kind::Rule {
         crate::rules::needs_0_4(spec)
     } else if kind == Kind::Authorizer {

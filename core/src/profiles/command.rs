@@ -170,10 +170,13 @@ impl Profile {
         request_id: &str,
         now: Timestamp,
     ) -> Result<Published, String> {
+        let name = self.naming.unescaped(device).ok_or_else(|| {
+            format!("no device name maps to the ID `{device}`: check its `:XX` escapes")
+        })?;
         let mut names = parameters.clone();
         let text = |text: &str| Json::Text(text.into());
         names.insert("parameters", Json::Object(parameters.clone()));
-        names.insert("device", text(self.naming.name(device)));
+        names.insert("device", text(&name));
         names.insert("request_id", text(request_id));
         names.insert("now", text(&now.rfc3339()));
         names.insert("seconds", now.seconds().into());
@@ -183,7 +186,9 @@ impl Profile {
             payload: &Json::Null,
         };
         let mut in_topic = names.clone();
-        in_topic.insert("device", text(self.topic_name(device, said)));
+        if !self.naming.escapes {
+            in_topic.insert("device", text(self.topic_name(device, said)));
+        }
         let topic = rule.topic.topic(Scope {
             names: &in_topic,
             ..scope

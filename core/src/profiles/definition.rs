@@ -58,6 +58,15 @@ impl Profile {
         self.messages.iter().any(|rule| rule.presence.is_some())
     }
 
+    /// Returns whether a message can end an announced `offline`.
+    pub fn announces_online(&self) -> bool {
+        let mut rules = self
+            .messages
+            .iter()
+            .filter_map(|rule| rule.presence.as_ref());
+        rules.any(|rule| !rule.online.is_empty() || rule.otherwise == Some(true))
+    }
+
     /// Returns whether a device has another profile or type.
     pub fn is_foreign(&self, said: &Attributes) -> bool {
         match (said.free.get(PROFILE_ATTRIBUTE), &said.device_type) {

@@ -5,7 +5,10 @@ use std::{
     sync::Arc,
 };
 
-use super::{Profile, pattern::TopicPattern};
+use super::{
+    Profile,
+    pattern::{MULTI_LEVEL_DEVICE, TopicPattern},
+};
 use crate::{
     ids::{DeviceId, Name},
     policy::{DEVICE_ROOTS, Policy},
@@ -69,8 +72,11 @@ impl DownlinkTopics {
                 .iter()
                 .filter_map(move |(pattern, profile)| {
                     let (level, name) = capture(pattern, topic)?;
-                    Some((level, profile.device_id(name).ok()?))
-                }),
+                    let device = profile.device_id(name).ok()?;
+                    let levels = level..level + name.split('/').count();
+                    Some(levels.map(move |level| (level, device.clone())))
+                })
+                .flatten(),
         )
     }
 }
@@ -87,10 +93,14 @@ fn profile_patterns(catalog: &Catalog) -> Vec<(TopicPattern, Arc<Profile>)> {
     let mut all = Vec::new();
     for profile in catalog.profiles().iter() {
         let subscribed = profile.subscribe.iter().map(|pattern| pattern.text.clone());
-        let commands = profile
-            .commands
-            .values()
-            .map(|command| command.topic.device_pattern());
+        let commands = profile.commands.values().map(|command| {
+            let pattern = command.topic.device_pattern();
+            let levels = pattern.split('/').map(|level| match level {
+                "{device}" if profile.naming.escapes => MULTI_LEVEL_DEVICE,
+                _ => level,
+            });
+            levels.collect::<Vec<_>>().join("/")
+        });
         let own = patterns(subscribed.chain(commands).collect());
         all.extend(
             own.into_iter()

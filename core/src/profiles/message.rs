@@ -7,22 +7,18 @@ use serde_json::Value;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    Profile, Profiles, Template, TextTemplate, TopicPattern,
-    template::{Scope, number},
+    Profile, Profiles, Template, TextTemplate, TopicPattern, template::Scope, time::parse_time,
 };
 use crate::{
     events::{Confidence, Data, EventPart},
     ids::{DeviceId, EventId, Name},
     json::{self, Json, JsonLimits, JsonObject, truncate_for_display},
     message::Message,
-    streams::{self, Author, DecodeError, Decoded, Decoder, Readings, Report, Sample},
+    streams::{self, Author, DecodeError, Decoded, Decoder, Report, Sample, prefixed},
     time::Timestamp,
+    zone::Zone,
 };
 
-/// Timestamps above this value are in milliseconds.
-const SECONDS_MAX: f64 = 1e11;
-/// The end of the year 9999.
-const MILLIS_MAX: f64 = 253_402_300_799_999.0;
 /// The start of 2020. An earlier time means that the clock was never set.
 const EARLIEST: Timestamp = Timestamp::from_millis(1_577_836_800_000);
 /// Maximum difference between two time zones.
@@ -75,9 +71,12 @@ pub(crate) struct MessageRule {
     pub(crate) topics: Vec<TopicPattern>,
     pub(crate) payload: PayloadKind,
     pub(crate) when: Option<Condition>,
+    /// Hides the message from later rules.
+    pub(crate) is_ignored: bool,
     /// Identifies the device if the topic does not.
     pub(crate) device: Option<TextTemplate>,
     pub(crate) time: Option<TextTemplate>,
+    pub(crate) zone: Zone,
     pub(crate) presence: Option<PresenceRule>,
     pub(crate) shadow: Option<Template>,
     pub(crate) registration: Option<Template>,
@@ -171,6 +170,9 @@ impl Profile {
                 .as_ref()
                 .is_none_or(|when| when.holds(mapping.scope()))
             {
+                if rule.is_ignored {
+                    return None;
+                }
                 let flaw = flaw
                     .as_deref()
                     .filter(|_| rule.payload == PayloadKind::Json);
@@ -291,8 +293,8 @@ impl Mapping<'_> {
                 self.time()
             },
         };
-        self.names
-            .insert("device", text(self.profile.naming.name(&device)));
+        let name = self.profile.naming.unescaped(&device).unwrap_or_default();
+        self.names.insert("device", text(&name));
         self.names.insert("time", text(&at.rfc3339()));
         self.names.insert("seconds", at.seconds().into());
         let rule = self.rule;
@@ -352,7 +354,7 @@ impl Mapping<'_> {
         let Some(said) = self.text(self.rule.time.as_ref()) else {
             return arrival;
         };
-        let at = time_of(said.trim()).unwrap_or_else(|| {
+        let at = parse_time(said.trim(), &self.rule.zone, arrival).unwrap_or_else(|| {
             self.meant.record_error(|| {
                 format!(
                     "`{}` is not a time in seconds, milliseconds or ISO 8601: the time of arrival is used",
@@ -457,37 +459,4 @@ impl Mapping<'_> {
         so_far.error = so_far.error.take().or(error).or(flaw);
         so_far.reports = reports;
     }
-}
-
-fn prefixed(readings: Readings, prefix: Option<&str>) -> Result<Readings, DecodeError> {
-    let Some(prefix) = prefix else {
-        return Ok(readings);
-    };
-    let mut named = Readings::default();
-    for (name, value) in readings.iter() {
-        let pushed = named.push(&format!("{prefix}.{name}"), value);
-        pushed.map_err(|cause| DecodeError::Mapping(cause.to_string()))?;
-    }
-    Ok(named)
-}
-
-/// A time in seconds, milliseconds or ISO 8601.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "the range is checked"
-)]
-fn time_of(said: &str) -> Option<Timestamp> {
-    let Some(Json::Number(number)) = number(said) else {
-        return Timestamp::parse_lenient(said);
-    };
-    let number = number.as_f64();
-    let millis = if number > SECONDS_MAX {
-        number
-    } else {
-        number * 1000.0
-    };
-    (1.0..=MILLIS_MAX)
-        .contains(&millis)
-        .then(|| Timestamp::from_millis(millis.round() as u64))
 }

@@ -6,6 +6,8 @@
 //! routing happen outside this module.
 
 mod admission;
+#[cfg(test)]
+mod bridge_tests;
 mod command;
 mod definition;
 mod downlink_topics;
@@ -19,6 +21,7 @@ mod spelling;
 mod template;
 #[cfg(test)]
 mod tests;
+mod time;
 mod trial;
 
 pub use admission::{Role, is_secondary_client};

@@ -3,6 +3,8 @@
 //! Invariant: every [spelling](Naming::spellings) of a device maps back to it, so permissions on
 //! all spellings cover no other device.
 
+use std::borrow::Cow;
+
 use crate::{ids::DeviceId, json::truncate_for_display};
 
 /// The letter case of ids in the registry.
@@ -23,6 +25,8 @@ pub(crate) struct Naming {
     pub(crate) hex_digits: Option<usize>,
     /// An optional separator between pairs of digits.
     pub(crate) separator: Option<char>,
+    /// IDs have `:XX` for each byte of the name outside `a-z A-Z 0-9 _ -`.
+    pub(crate) escapes: bool,
 }
 
 impl Naming {
@@ -34,6 +38,9 @@ impl Naming {
             Case::Keep => {},
             Case::Upper => name.make_ascii_uppercase(),
             Case::Lower => name.make_ascii_lowercase(),
+        }
+        if self.escapes {
+            name = escape(&name);
         }
         let wrong = |what: &str| {
             format!(
@@ -57,6 +64,24 @@ impl Naming {
         id.strip_prefix(&self.prefix).unwrap_or(id)
     }
 
+    /// Like [`Self::name`], with escapes decoded. Returns `None` if no name maps to the ID.
+    pub(crate) fn unescaped<'a>(&self, device: &'a DeviceId) -> Option<Cow<'a, str>> {
+        let escaped = self.name(device);
+        if !self.escapes {
+            return Some(escaped.into());
+        }
+
+        let mut parts = escaped.split(':');
+        let mut bytes = parts.next()?.as_bytes().to_vec();
+        for part in parts {
+            let (digits, rest) = part.split_at_checked(2)?;
+            bytes.push(u8::from_str_radix(digits, 16).ok()?);
+            bytes.extend_from_slice(rest.as_bytes());
+        }
+        let name = String::from_utf8(bytes).ok()?;
+        (escape(&name) == escaped).then_some(Cow::Owned(name))
+    }
+
     /// Returns whether [`Self::device`] can produce this ID.
     pub(crate) fn is_canonical(&self, device: &DeviceId) -> bool {
         let name = device.as_str().strip_prefix(&self.prefix);
@@ -78,6 +103,20 @@ impl Naming {
         }
         all
     }
+}
+
+fn escape(name: &str) -> String {
+    let mut escaped = String::with_capacity(name.len());
+    for byte in name.bytes() {
+        if byte.is_ascii_alphanumeric() || b"_-".contains(&byte) {
+            escaped.push(byte.into());
+        } else {
+            let digits = [byte >> 4, byte & 0xf].map(|digit| char::from_digit(digit.into(), 16));
+            escaped.push(':');
+            escaped.extend(digits.iter().flatten().map(char::to_ascii_uppercase));
+        }
+    }
+    escaped
 }
 
 fn in_pairs(name: &str, separator: char) -> String {

@@ -5,6 +5,9 @@ use crate::{
     topic::{Filter, Limits, matches},
 };
 
+/// Captures one or more whole levels as `device`.
+pub(super) const MULTI_LEVEL_DEVICE: &str = "{device+}";
+
 /// A pattern with one capture, such as `f2-{device}`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Affixes {
@@ -62,6 +65,8 @@ pub(crate) struct TopicPattern {
     prefix: String,
     /// The captures by level index.
     named: Vec<(usize, Affixes)>,
+    /// The index of the level [`MULTI_LEVEL_DEVICE`].
+    multi_level: Option<usize>,
 }
 
 impl TopicPattern {
@@ -69,8 +74,20 @@ impl TopicPattern {
         if text.starts_with('$') {
             return Err("topics that begin with `$` are reserved for the server".to_owned());
         }
+        let multi_level = text
+            .split('/')
+            .position(|level| level == MULTI_LEVEL_DEVICE);
+        if multi_level.is_some() && text.ends_with('#') {
+            return Err(format!("cannot have both `{MULTI_LEVEL_DEVICE}` and `#`"));
+        }
+
         let (mut named, mut levels) = (Vec::<(usize, Affixes)>::new(), Vec::new());
         for (at, level) in text.split('/').enumerate() {
+            let level = if level == MULTI_LEVEL_DEVICE {
+                "{device}"
+            } else {
+                level
+            };
             let Some(affixes) = Affixes::parse(level)? else {
                 levels.push(level);
                 continue;
@@ -90,6 +107,7 @@ impl TopicPattern {
             prefix: literal.trim_end_matches('/').to_owned(),
             filter,
             named,
+            multi_level,
         })
     }
 
@@ -116,13 +134,37 @@ impl TopicPattern {
 
     /// Returns the names and values of the captures if the topic matches.
     pub(super) fn captures<'a>(&'a self, topic: &'a str) -> Option<Vec<(&'a str, &'a str)>> {
-        if !topic.starts_with(&self.prefix) || !matches(&self.filter, topic) {
+        if !topic.starts_with(&self.prefix) {
             return None;
         }
+        let is_match = match self.multi_level {
+            None => matches(&self.filter, topic),
+            Some(_) => {
+                !topic.starts_with('$')
+                    && self.filter.split('/').enumerate().all(|(at, wanted)| {
+                        self.level(topic, at)
+                            .is_some_and(|level| wanted == "+" || wanted == level)
+                    })
+            },
+        };
+        if !is_match {
+            return None;
+        }
+
         let named = self.named.iter().map(|(at, affixes)| {
-            let part = affixes.capture(topic.split('/').nth(*at)?)?;
+            let part = affixes.capture(self.level(topic, *at)?)?;
             Some((affixes.name.as_str(), part))
         });
         named.collect()
+    }
+
+    /// Returns the part of the topic that corresponds to a level of the pattern.
+    fn level<'a>(&self, topic: &'a str, at: usize) -> Option<&'a str> {
+        let Some(start) = self.multi_level.filter(|start| at >= *start) else {
+            return topic.split('/').nth(at);
+        };
+        let count = self.filter.split('/').count();
+        let rest = topic.splitn(start + 1, '/').nth(start)?;
+        rest.rsplitn(count - start, '/').nth(count - 1 - at)
     }
 }

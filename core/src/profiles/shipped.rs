@@ -7,10 +7,13 @@ use crate::{
 };
 
 /// The names and YAML sources of the bundled profiles.
-pub const SHIPPED: [(&str, &str); 3] = [
+pub const SHIPPED: [(&str, &str); 6] = [
+    ("chirpstack", include_str!("shipped/chirpstack.yaml")),
     ("f2", include_str!("shipped/f2.yaml")),
     ("faces", include_str!("shipped/faces.yaml")),
     ("hive-cam", include_str!("shipped/hive-cam.yaml")),
+    ("tasmota", include_str!("shipped/tasmota.yaml")),
+    ("zigbee2mqtt", include_str!("shipped/zigbee2mqtt.yaml")),
 ];
 
 /// Returns the YAML source of a bundled profile.

@@ -78,6 +78,15 @@ pub(crate) enum Template {
 }
 
 impl TextTemplate {
+    /// Creates the template that selects a field of the payload.
+    pub(super) fn pointer(pointer: &str) -> Self {
+        let keys = pointer.split('/').skip(1).map(unescape_token).collect();
+        Self(vec![Piece::Placeholder(
+            vec![Source::Pointer(keys)],
+            Vec::new(),
+        )])
+    }
+
     /// Returns the text with `{device}` for the device, and `?` for each other placeholder.
     pub(super) fn device_pattern(&self) -> String {
         let pieces = self.0.iter().map(|piece| match piece {
@@ -150,12 +159,13 @@ impl TextTemplate {
         scalar(&self.value(scope)?).filter(|text| !text.is_empty())
     }
 
-    /// Renders a topic. No value may extend beyond its level.
+    /// Renders a topic. Only the name of the device may span levels.
     pub(super) fn topic(&self, scope: Scope<'_>) -> Result<String, String> {
         let texts = self.0.iter().map(|piece| {
             let text = piece.value(scope).as_ref().and_then(scalar);
             let text = text.ok_or_else(|| "a parameter of the topic has no value".to_owned())?;
-            let is_odd = |c: char| c.is_control() || matches!(c, '/' | '+' | '#' | '$');
+            let is_device = matches!(piece, Piece::Placeholder(sources, _) if matches!(sources.as_slice(), [Source::Name(name)] if name == "device"));
+            let is_odd = |c: char| c.is_control() || matches!(c, '+' | '#' | '$') || c == '/' && !is_device;
             if matches!(piece, Piece::Placeholder(..)) && (text.is_empty() || text.contains(is_odd))
             {
                 return Err(format!(

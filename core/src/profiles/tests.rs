@@ -14,7 +14,7 @@ use crate::{
     topic::{Filter, Limits},
 };
 
-const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
+pub(super) const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 const MAC: &str = "0a1b2c3d4e5f";
 
 fn cam() -> Profile {
@@ -25,24 +25,24 @@ fn f2() -> Profile {
     Profile::shipped("f2").unwrap()
 }
 
-fn parse_profile(spec: &Value) -> Result<Profile, String> {
+pub(super) fn parse_profile(spec: &Value) -> Result<Profile, String> {
     let read = Profile::from_spec(&Name::parse("p").unwrap(), &object(spec));
     read.map_err(|fault| format!("{}: {}", fault.pointer, fault.detail))
 }
 
-fn object(value: &Value) -> JsonObject {
+pub(super) fn object(value: &Value) -> JsonObject {
     members(&value.to_string()).unwrap()
 }
 
-fn device(id: &str) -> DeviceId {
+pub(super) fn device(id: &str) -> DeviceId {
     DeviceId::parse(id).unwrap()
 }
 
-fn dry_run(profile: &Profile, topic: &str, payload: &str) -> Value {
+pub(super) fn dry_run(profile: &Profile, topic: &str, payload: &str) -> Value {
     json!(profile.dry_run(topic, payload.to_owned().into(), None, NOW))
 }
 
-fn message_from(client: &str, topic: &str, payload: &str) -> Message {
+pub(super) fn message_from(client: &str, topic: &str, payload: &str) -> Message {
     Message {
         publisher: Some(ClientId::parse(client).unwrap()),
         ..Message::from_cluster(

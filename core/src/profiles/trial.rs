@@ -55,6 +55,13 @@ impl Profile {
 
     fn no_match_reason(&self, topic: &str) -> String {
         let patterns = || self.messages.iter().flat_map(|rule| &rule.topics);
+        let ignoring = self.messages.iter().filter(|rule| rule.is_ignored);
+        if ignoring
+            .flat_map(|rule| &rule.topics)
+            .any(|pattern| pattern.captures(topic).is_some())
+        {
+            return "the topic matches a rule with `ignore`".to_owned();
+        }
         if patterns().any(|pattern| pattern.captures(topic).is_some()) {
             return "the topic matches the profile, but the payload matches no `when` of its rules"
                 .to_owned();

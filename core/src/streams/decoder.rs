@@ -221,6 +221,19 @@ impl JsonDecoder<'_> {
     }
 }
 
+/// Applies `metric_prefix`.
+pub(crate) fn prefixed(readings: Readings, prefix: Option<&str>) -> Result<Readings, DecodeError> {
+    let Some(prefix) = prefix else {
+        return Ok(readings);
+    };
+    let mut named = Readings::default();
+    for (name, value) in readings.iter() {
+        let pushed = named.push(&format!("{prefix}.{name}"), value);
+        pushed.map_err(|cause| DecodeError::Mapping(cause.to_string()))?;
+    }
+    Ok(named)
+}
+
 /// Trims whitespace, byte-order marks and the NUL terminator that C firmware sends.
 pub(crate) fn trim_payload(text: &str) -> &str {
     text.trim_matches([' ', '\t', '\r', '\n', '\0', '\u{feff}'])

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     DecodeError, Decoder, FixedFields, Pattern, Provenance, Publisher, Report, Sample,
-    error::FirstError, pattern::TopicCaptures,
+    error::FirstError, pattern::TopicCaptures, prefixed,
 };
 use crate::{
     ids::{ClientId, DeviceId},
@@ -105,7 +105,7 @@ impl Stream {
     /// Decodes a message; `None` if its topic is not one of this stream's.
     pub fn decode_message(&self, message: &Message, author: Author<'_>) -> Option<Decoded> {
         let levels = self.match_topic(&message.topic)?;
-        Some(self.decode(message, levels, author, false))
+        Some(self.decode(message, &levels, author, false))
     }
 
     /// Decodes a heartbeat payload. A heartbeat without metrics still produces a report, because
@@ -113,9 +113,9 @@ impl Stream {
     pub fn decode_heartbeat(&self, device: &DeviceId, message: &Message) -> Decoded {
         let levels = TopicCaptures {
             device: Some(device.as_str()),
-            metric: None,
+            ..TopicCaptures::default()
         };
-        self.decode(message, levels, Author::Unverified, true)
+        self.decode(message, &levels, Author::Unverified, true)
     }
 
     fn match_topic<'a>(&self, topic: &'a str) -> Option<TopicCaptures<'a>> {
@@ -133,7 +133,7 @@ impl Stream {
     fn decode(
         &self,
         message: &Message,
-        levels: TopicCaptures<'_>,
+        levels: &TopicCaptures<'_>,
         author: Author<'_>,
         keeps_empty: bool,
     ) -> Decoded {
@@ -157,16 +157,17 @@ impl Stream {
                 })
             };
             let named = || resolve_payload_device(name, publisher, author, is_fixed);
-            match sender.clone().unwrap_or_else(named) {
-                Ok(device) => reports.push(Report {
+            let readings = prefixed(sample.readings, levels.metric_prefix.as_deref());
+            match (sender.clone().unwrap_or_else(named), readings) {
+                (Ok(device), Ok(readings)) => reports.push(Report {
                     device,
                     stream: Arc::clone(&self.name),
                     at: sample.at.unwrap_or(message.received_at),
                     received_at: message.received_at,
-                    readings: sample.readings,
+                    readings,
                     event: sample.event,
                 }),
-                Err(error) => flaw.record(|| error),
+                (Err(error), _) | (_, Err(error)) => flaw.record(|| error),
             }
         };
         let (payload, now) = (&message.payload, message.received_at);
@@ -205,7 +206,9 @@ pub(crate) fn authorize_topic_device(
     author: Author<'_>,
 ) -> Result<(), DecodeError> {
     if let Author::Rule(publisher, provenance) = author
-        && provenance.is_from_payload(topic, name)
+        && name
+            .split('/')
+            .any(|level| provenance.is_from_payload(topic, level))
         && !publisher.may_address(device.as_str(), topic)
         && !publisher.may_report_for(device)
     {

@@ -17,26 +17,59 @@ pub(crate) struct Pattern {
     prefix: String,
     device: Option<usize>,
     metric: Option<usize>,
+    metric_prefix: Vec<PrefixPart>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum PrefixPart {
+    Text(String),
+    Level(usize),
+}
+
+/// Resolves the placeholders of a `metric_prefix` to levels of the filter.
+fn prefix_parts(filter: &str, mut prefix: &str) -> Result<Vec<PrefixPart>, String> {
+    let mut parts = Vec::new();
+    while let Some(start) = prefix.find(['{', '}']) {
+        let (text, rest) = prefix.split_at(start);
+        let (placeholder, rest) = rest.split_at(rest.find('}').map_or(rest.len(), |end| end + 1));
+        let level = filter.split('/').position(|level| level == placeholder);
+        let level = level.ok_or_else(|| {
+            format!(
+                "has no level `{}`, which `metric_prefix` uses",
+                truncate_for_display(placeholder)
+            )
+        })?;
+        parts.extend([PrefixPart::Text(text.to_owned()), PrefixPart::Level(level)]);
+        prefix = rest;
+    }
+    parts.extend((!prefix.is_empty()).then(|| PrefixPart::Text(prefix.to_owned())));
+    Ok(parts)
 }
 
 /// The placeholder values captured from a topic.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct TopicCaptures<'a> {
     pub(super) device: Option<&'a str>,
     pub(super) metric: Option<&'a str>,
+    pub(super) metric_prefix: Option<String>,
 }
 
 impl Pattern {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str, metric_prefix: &str) -> Result<Self, String> {
+        let metric_prefix = prefix_parts(text, metric_prefix)?;
         let (mut device, mut metric) = (None, None);
         let mut levels = Vec::new();
         for (at, level) in text.split('/').enumerate() {
             let place = match level {
                 DEVICE => &mut device,
+                _ if metric_prefix.contains(&PrefixPart::Level(at)) => {
+                    levels.push("+");
+                    continue;
+                },
                 METRIC => &mut metric,
                 _ if level.contains(['{', '}']) => {
                     return Err(format!(
-                        "`{}` is not a valid placeholder: a whole level can be `{DEVICE}` or `{METRIC}`",
+                        "`{}` is not a valid placeholder: a whole level can be `{DEVICE}`, `{METRIC}` or a placeholder of `metric_prefix`",
                         truncate_for_display(level)
                     ));
                 },
@@ -62,6 +95,7 @@ impl Pattern {
             filter,
             device,
             metric,
+            metric_prefix,
         })
     }
 
@@ -94,6 +128,13 @@ impl Pattern {
         (topic.starts_with(&self.prefix) && matches(&self.filter, topic)).then(|| TopicCaptures {
             device: level(self.device),
             metric: level(self.metric),
+            metric_prefix: (!self.metric_prefix.is_empty()).then(|| {
+                let parts = self.metric_prefix.iter().map(|part| match part {
+                    PrefixPart::Text(text) => text.as_str(),
+                    PrefixPart::Level(at) => level(Some(*at)).unwrap_or_default(),
+                });
+                parts.collect()
+            }),
         })
     }
 }

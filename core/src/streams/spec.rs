@@ -38,13 +38,14 @@ const BUILT_IN: [(&str, &str); 2] = [
     ),
 ];
 
-const FIELDS: [&str; 16] = [
+const FIELDS: [&str; 17] = [
     "description",
     "topics",
     "heartbeats",
     "basic_ingest",
     "format",
     "metrics",
+    "metric_prefix",
     "units",
     "event",
     "device_pointer",
@@ -127,7 +128,8 @@ impl Catalog {
     /// The units of metrics, by metric name. A metric has no unit if two streams disagree about it.
     pub fn units(&self) -> BTreeMap<String, Option<String>> {
         let mut all = BTreeMap::new();
-        for (_, stream) in self.list(Kind::Stream, None) {
+        let streams = self.list(Kind::Stream, None);
+        for (_, stream) in streams.chain(self.list(Kind::Profile, None)) {
             for (metric, unit) in units(&Spec::new(&stream.fields())).unwrap_or_default() {
                 let known = all.entry(metric).or_insert_with(|| Some(unit.clone()));
                 known.take_if(|known| *known != unit);
@@ -145,7 +147,7 @@ impl Catalog {
     }
 }
 
-fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, InvalidField> {
+pub(crate) fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, InvalidField> {
     let Some(units) = spec.object("units")? else {
         return Ok(Vec::new());
     };
@@ -246,7 +248,10 @@ impl Stream {
                 )
             } else if any(Pattern::captures_metric) && !matches!(self.decoder.0, Format::Number(..))
             {
-                ("topics", "`{metric}` requires the format `number`")
+                (
+                    "topics",
+                    "`{metric}` requires the format `number`, or `metric_prefix`",
+                )
             } else if self.takes_heartbeats && (self.is_device_in_payload || !is_json) {
                 (
                     "heartbeats",
@@ -261,6 +266,11 @@ impl Stream {
 
 fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, InvalidField> {
     let topics = spec.list("topics", TOPICS_MAX)?.iter().enumerate();
+    let prefix = spec.text("metric_prefix")?;
+    if prefix.is_some() && (topics.len() == 0 || spec.flag("heartbeats")?) {
+        return Err(spec.error("metric_prefix", "requires `topics`, without `heartbeats`"));
+    }
+
     let read = |(at, topic): (usize, &Json)| {
         let wrong = |detail| InvalidField::new(format!("{}/{at}", spec.pointer("topics")), detail);
         let no_text =
@@ -270,7 +280,7 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, InvalidField> {
             let detail = "give the stream the name of the rule, set `basic_ingest: true`, and write only the topic after the rule name";
             return Err(wrong(detail.to_owned()));
         }
-        Pattern::parse(text).map_err(wrong)
+        Pattern::parse(text, prefix.unwrap_or_default()).map_err(wrong)
     };
     topics.map(read).collect()
 }

@@ -29,7 +29,7 @@ pub(super) fn from_unix_millis(millis: f64, now: Timestamp) -> Option<Timestamp>
 }
 
 /// Parses a date-time or a Unix time. A time without an offset is in `zone`.
-pub(super) fn parse_timestamp(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp> {
+pub(crate) fn parse_timestamp(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp> {
     let text = text.trim();
     if let Ok(number) = text.parse() {
         return from_unix_time(number, now);

@@ -13,24 +13,30 @@ use crate::{
         template::{Placeholders, TextTemplate},
     },
     resource::{InvalidField, Spec},
-    streams::{self, Decoder},
+    streams::{self, BaseName, Decoder, Format},
+    zone::Zone,
 };
 
 pub(crate) const RULES_MAX: usize = 64;
 
-const FIELDS: [&str; 16] = [
+const FIELDS: [&str; 21] = [
     "description",
     "topics",
     "format",
     "when",
+    "ignore",
     "device",
+    "device_pointer",
     "time",
+    "time_pointer",
+    "time_zone",
     "presence",
     "shadow",
     "registration",
     "metrics",
     "metric_prefix",
     "frame_pointer",
+    "base_name",
     "event",
     "answers",
     "failure",
@@ -59,11 +65,15 @@ pub(crate) fn read(
     commands: &BTreeMap<Name, CommandRule>,
 ) -> Result<Vec<MessageRule>, InvalidField> {
     let rules = profile.objects("messages", RULES_MAX)?;
-    rules.iter().map(|spec| rule(spec, commands)).collect()
+    rules
+        .iter()
+        .map(|spec| rule(spec, profile, commands))
+        .collect()
 }
 
 fn rule(
     spec: &Spec<'_>,
+    profile: &Spec<'_>,
     commands: &BTreeMap<Name, CommandRule>,
 ) -> Result<MessageRule, InvalidField> {
     spec.deny_unknown_fields(&FIELDS)?;
@@ -74,7 +84,7 @@ fn rule(
     }
     let before = vocabulary(&topics, &[]);
     let known = &vocabulary(&topics, &BUILT_IN_PLACEHOLDERS);
-    let device = text_template(spec, "device", &before)?;
+    let device = template_or_pointer(spec, "device", &before)?;
     if device.is_some() && before.names.iter().any(|name| name == "device") {
         return Err(spec.error("device", "applies only to topics without `{device}`"));
     }
@@ -82,15 +92,21 @@ fn rule(
     let (payload, is_metrics) = format.unwrap_or((PayloadKind::Json, false));
     let when = spec.object("when")?.map(|when| condition(&when, &before));
     let event = spec.object("event")?.map(|one| event(&one, known));
+    let zone = spec
+        .text("time_zone")?
+        .map_or_else(|| profile.time_zone(), |_| spec.time_zone())?;
+
     Ok(MessageRule {
+        is_ignored: is_ignored(spec)?,
         payload,
         when: when.transpose()?,
         device,
-        time: text_template(spec, "time", &before)?,
+        time: template_or_pointer(spec, "time", &before)?,
         presence: presence(spec, known)?,
         shadow: object_template(spec, "shadow", known)?,
         registration: object_template(spec, "registration", known)?,
-        metrics: metrics(spec, is_metrics)?,
+        metrics: metrics(spec, is_metrics, &zone)?,
+        zone,
         metric_prefix: text_template(spec, "metric_prefix", known)?,
         event: event.transpose()?,
         answers: parse_one_or_many(spec, "answers", |text| TextTemplate::parse(text, known))?,
@@ -98,6 +114,31 @@ fn rule(
         restore: restore(spec, commands)?,
         topics,
     })
+}
+
+fn is_ignored(spec: &Spec<'_>) -> Result<bool, InvalidField> {
+    let is_ignored = spec.flag("ignore")?;
+    if is_ignored {
+        spec.deny_unknown_fields(&["description", "topics", "when", "ignore"])?;
+    }
+    Ok(is_ignored)
+}
+
+/// Reads a template, or the equivalent JSON pointer of a stream: `time` or `time_pointer`.
+fn template_or_pointer(
+    spec: &Spec<'_>,
+    field: &str,
+    known: &Placeholders,
+) -> Result<Option<TextTemplate>, InvalidField> {
+    let alias = format!("{field}_pointer");
+    match (text_template(spec, field, known)?, spec.text(&alias)?) {
+        (template, None) => Ok(template),
+        (None, Some(pointer)) if pointer.starts_with('/') => {
+            Ok(Some(TextTemplate::pointer(pointer)))
+        },
+        (None, Some(_)) => Err(spec.error(&alias, "is not a JSON pointer, like `/meta/id`")),
+        (Some(_), Some(_)) => Err(spec.error(&alias, format!("cannot be used with `{field}`"))),
+    }
 }
 
 fn vocabulary(topics: &[TopicPattern], more: &[&str]) -> Placeholders {
@@ -155,15 +196,39 @@ fn presence(rule: &Spec<'_>, known: &Placeholders) -> Result<Option<PresenceRule
 }
 
 /// Parses the metric fields, which have the same meaning as in a stream.
-fn metrics(spec: &Spec<'_>, is_metrics: bool) -> Result<Option<Decoder>, InvalidField> {
-    let said = |member: &str| Some((Arc::from(member), spec.fields().get(member)?.clone()));
-    let format = said("format").filter(|_| is_metrics);
-    let members = [format, said("metrics"), said("frame_pointer")];
-    let members: JsonObject = members.into_iter().flatten().collect();
-    if members.is_empty() {
+fn metrics(
+    spec: &Spec<'_>,
+    is_metrics: bool,
+    rule_zone: &Zone,
+) -> Result<Option<Decoder>, InvalidField> {
+    let field = |name: &str| Some((Arc::<str>::from(name), spec.fields().get(name)?.clone()));
+    let format = field("format").filter(|_| is_metrics);
+    let selecting = [
+        format,
+        field("metrics"),
+        field("frame_pointer"),
+        field("base_name"),
+    ];
+    if selecting.iter().all(Option::is_none) {
         return Ok(None);
     }
-    streams::spec::format(&spec.with(&members)).map(|format| Some(Decoder(format)))
+
+    let pointers = [field("time_pointer"), field("device_pointer")];
+    let fields: JsonObject = selecting.into_iter().chain(pointers).flatten().collect();
+    let mut format = streams::spec::format(&spec.with(&fields))?;
+    if matches!(
+        format,
+        Format::SenmlJson(BaseName::Device) | Format::SenmlCbor(BaseName::Device)
+    ) {
+        return Err(spec.error(
+            "base_name",
+            "must be `keep` or `drop`, because a message of a profile has one device",
+        ));
+    }
+    if let Format::Json { zone, .. } = &mut format {
+        zone.clone_from(rule_zone);
+    }
+    Ok(Some(Decoder(format)))
 }
 
 fn event(spec: &Spec<'_>, known: &Placeholders) -> Result<EventRule, InvalidField> {

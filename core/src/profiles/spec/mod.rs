@@ -10,7 +10,7 @@ use super::{
     admission::{CertificateRule, policy_of},
     definition::{Profile, Profiles},
     naming::{Case, Naming},
-    pattern::{Affixes, TopicPattern},
+    pattern::{Affixes, MULTI_LEVEL_DEVICE, TopicPattern},
     template::{Placeholders, Template, TextTemplate, scalar},
 };
 use crate::{
@@ -26,18 +26,21 @@ use crate::{
 pub(crate) const PROFILES_MAX: usize = 32;
 /// Maximum items in a list of topics or keywords.
 const LIST_MAX: usize = 32;
-/// Shard owners store three heartbeat intervals as 16-bit seconds.
-const HEARTBEAT_MAX: Duration = Duration::from_hours(6);
+const HEARTBEAT_MAX: Duration = Duration::from_hours(31 * 24);
+/// Release 0.3 stores three heartbeat intervals as 16-bit seconds.
+const HEARTBEAT_MAX_0_3: Duration = Duration::from_hours(6);
 /// Leaves room for the prefix in the name of the profile's stream.
 const NAME_BYTES_MAX: usize = 64;
 
-const FIELDS: [&str; 12] = [
+const FIELDS: [&str; 14] = [
     "description",
     "type",
     "device",
     "certificate",
     "policy",
     "heartbeat",
+    "time_zone",
+    "units",
     "aliases",
     "messages",
     "envelope",
@@ -79,18 +82,50 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
         .collect())
 }
 
+/// Returns a part of a spec that release 0.3 cannot read.
+pub(crate) fn needs_0_4(text: &str) -> Option<&'static str> {
+    let fields = crate::json::members(text).ok()?;
+    let spec = Spec::new(&fields);
+    if spec.duration("heartbeat").unwrap_or_default() > Some(HEARTBEAT_MAX_0_3) {
+        return Some("a `heartbeat` above 6h");
+    }
+    if text.contains(MULTI_LEVEL_DEVICE) {
+        return Some(MULTI_LEVEL_DEVICE);
+    }
+
+    let mut parts = spec
+        .objects("messages", messages::RULES_MAX)
+        .unwrap_or_default();
+    parts.extend(spec.object("device").unwrap_or_default());
+    parts.push(spec);
+    let added = [
+        "time_zone",
+        "units",
+        "escape",
+        "ignore",
+        "time_pointer",
+        "device_pointer",
+        "base_name",
+    ];
+    added
+        .into_iter()
+        .find(|name| parts.iter().any(|part| part.fields().get(name).is_some()))
+}
+
 impl Profile {
     pub fn from_spec(name: &Name, spec: &JsonObject) -> Result<Self, InvalidField> {
         let spec = Spec::new(spec);
         spec.deny_unknown_fields(&FIELDS)?;
         spec.text("description")?;
+        spec.time_zone()?;
+        crate::streams::spec::units(&spec)?;
         if name.as_str().len() > NAME_BYTES_MAX {
             let detail = format!("a profile name can have at most {NAME_BYTES_MAX} characters");
             return Err(InvalidField::new("/name", detail));
         }
         let heartbeat = spec.duration("heartbeat")?;
         if heartbeat.is_some_and(|every| every > HEARTBEAT_MAX) {
-            return Err(spec.error("heartbeat", "must be at most `6h`"));
+            return Err(spec.error("heartbeat", "must be at most `31d`"));
         }
         let naming = spec.object("device")?.as_ref().map(naming).transpose()?;
         let naming = naming.unwrap_or_default();
@@ -134,7 +169,7 @@ fn stream(name: &Name, spec: &Spec<'_>) -> Result<Stream, InvalidField> {
 }
 
 fn naming(spec: &Spec<'_>) -> Result<Naming, InvalidField> {
-    spec.deny_unknown_fields(&["prefix", "case", "hex_digits", "separator"])?;
+    spec.deny_unknown_fields(&["prefix", "case", "hex_digits", "separator", "escape"])?;
     let prefix = spec.text_up_to("prefix", 32)?;
     if prefix.is_some_and(|prefix| DeviceId::parse(prefix).is_err()) {
         return Err(spec.error("prefix", "can contain only a-z A-Z 0-9 : _ -"));
@@ -144,6 +179,7 @@ fn naming(spec: &Spec<'_>) -> Result<Naming, InvalidField> {
         case: spec.choice("case", &CASES)?.unwrap_or_default(),
         hex_digits: spec.integer("hex_digits", 1..=64)?,
         separator: spec.choice("separator", &[(":", ':'), ("-", '-')])?,
+        escapes: spec.flag("escape")?,
     };
     if naming.separator.is_some() && naming.hex_digits.is_none() {
         return Err(spec.error(
@@ -161,6 +197,9 @@ fn certificate(
     let Some(spec) = profile.object("certificate")? else {
         return Ok(None);
     };
+    if naming.escapes {
+        return Err(profile.error("certificate", "cannot be used with `device.escape`"));
+    }
     spec.deny_unknown_fields(&["shared", "client_ids", "other_clients"])?;
     let form = |text: &str| match Affixes::parse(text)? {
         Some(form) if form.name == "device" => Ok(form),
@@ -200,7 +239,7 @@ fn topic_permissions(
     spec.deny_unknown_fields(&["publish", "subscribe"])?;
     let read = |text: &str| {
         let pattern = TopicPattern::parse(text)?;
-        if pattern.names().any(|name| name != "device") {
+        if text.contains(MULTI_LEVEL_DEVICE) || pattern.names().any(|name| name != "device") {
             return Err(
                 "only the placeholder `{device}` is allowed here: write `+` for any level"
                     .to_owned(),

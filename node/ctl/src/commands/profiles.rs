@@ -49,7 +49,7 @@ pub enum ProfileCommand {
         #[arg(short, long, value_name = "FILE")]
         file: Option<PathBuf>,
     },
-    /// Apply built-in profiles: hive-cam, f2 or faces. For your own profiles, use `umbel ctl apply -f`.
+    /// Apply built-in profiles: hive-cam, f2, faces, zigbee2mqtt, tasmota or chirpstack. For your own profiles, use `umbel ctl apply -f`.
     Apply {
         /// Profile names.
         #[arg(required = true)]

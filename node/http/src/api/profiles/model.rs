@@ -34,6 +34,12 @@ pub(crate) struct ProfileSpec {
     /// The expected interval between messages. A device without its own connection is offline after three intervals.
     #[schema(required = false, example = "30s")]
     heartbeat: String,
+    /// The IANA time zone of timestamps without an offset. Default: UTC.
+    #[schema(required = false)]
+    time_zone: String,
+    /// The units that charts show, by metric name.
+    #[schema(required = false)]
+    units: BTreeMap<String, String>,
     /// Aliases for the values of topic parts: by part name, a map from each alias to its canonical value.
     #[schema(required = false)]
     aliases: BTreeMap<String, BTreeMap<String, String>>,
@@ -70,6 +76,9 @@ pub(crate) struct ProfileNaming {
     /// The separator that is allowed between pairs of digits: `:` or `-`.
     #[schema(required = false)]
     separator: String,
+    /// Whether to accept any name. The ID has `:XX` for each byte other than an ASCII letter, a digit, `_` or `-`.
+    #[schema(required = false)]
+    escape: bool,
 }
 
 /// How devices authenticate. Without `shared`, each device has its own certificate, with the device ID as the common name.
@@ -118,9 +127,21 @@ pub(crate) struct ProfileMessage {
     /// A template for the device name, if the topic does not contain it. Default: the publishing client.
     #[schema(required = false)]
     device: String,
+    /// A JSON pointer to the device name, instead of `device`.
+    #[schema(required = false)]
+    device_pointer: String,
+    /// Whether the profile ignores the matching messages.
+    #[schema(required = false)]
+    ignore: bool,
     /// A template for the timestamp: seconds, milliseconds or ISO 8601.
     #[schema(required = false, example = "{/timestamp}")]
     time: String,
+    /// A JSON pointer to the timestamp, instead of `time`. It also applies to each item of a batch.
+    #[schema(required = false)]
+    time_pointer: String,
+    /// The time zone of this rule. Default: the profile's `time_zone`.
+    #[schema(required = false)]
+    time_zone: String,
     /// The presence to set: `online`, `offline`, or a template `value` with the values that mean `online` and `offline`, and a
     /// fallback in `otherwise`.
     #[schema(required = false)]
@@ -140,6 +161,9 @@ pub(crate) struct ProfileMessage {
     /// A JSON pointer to the frame, as in a stream.
     #[schema(required = false)]
     frame_pointer: String,
+    /// How to use the base name of a `SenML` pack: `keep` or `drop`.
+    #[schema(required = false)]
+    base_name: String,
     /// Templates for `id`, `unique`, `kind`, `confidence` and `data` of an event, and its `phase`: `start` or `stop`.
     #[schema(required = false)]
     event: BTreeMap<String, Value>,

@@ -56,6 +56,9 @@ pub(crate) struct StreamSpec {
     /// The values to extract as metrics. Default: every number in a JSON payload.
     #[schema(required = false, max_items = 128)]
     metrics: Vec<StreamMetric>,
+    /// A prefix for metric names, joined with a dot. It can contain named topic levels, such as `{channel}`.
+    #[schema(required = false)]
+    metric_prefix: String,
     /// The units that charts show, by metric name. A unit has at most 16 bytes.
     #[schema(required = false, example = json!({"temperature": "°C"}))]
     units: BTreeMap<String, String>,

@@ -1,0 +1,37 @@
+kind: profile
+name: zigbee2mqtt
+spec:
+  description: Devices behind Zigbee2MQTT 1.x or 2.x, with the default base topic and JSON output.
+  # Friendly names can contain spaces and slashes.
+  device: { prefix: zb-, escape: true }
+  # Enable `availability` in Zigbee2MQTT, or set `heartbeat` here. Otherwise a dead device stays online.
+
+  messages:
+    - description: The bridge itself, commands of other apps, and copies of button actions.
+      topics:
+        - zigbee2mqtt/bridge/#
+        - zigbee2mqtt/{device+}/set
+        - zigbee2mqtt/{device+}/set/+
+        - zigbee2mqtt/{device+}/get
+        - zigbee2mqtt/{device+}/get/+
+        - zigbee2mqtt/{device+}/action
+        - zigbee2mqtt/{device+}/click
+      ignore: true
+
+    # The payload is a bare word or JSON, depending on the version.
+    - topics: ["zigbee2mqtt/{device+}/availability"]
+      format: text
+      presence: { value: "{/state or payload}", online: [online], otherwise: offline }
+
+    - topics: ["zigbee2mqtt/{device+}"]
+      time_pointer: /last_seen
+      metrics: [{ pointer: "" }]
+      shadow: { state: "{/state}", contact: "{/contact}", occupancy: "{/occupancy}", action: "{/action}" }
+
+  commands:
+    set:
+      topic: zigbee2mqtt/{device}/set
+      parameters:
+        state: { values: ["ON", "OFF", TOGGLE] }
+        brightness: { type: integer, min: 0, max: 254, optional: true }
+      payload: "{parameters}"
