@@ -49,6 +49,7 @@ mod overload;
 pub mod ports;
 mod profiles;
 mod records;
+mod relays;
 mod resend;
 pub mod rollouts;
 mod router;
@@ -97,6 +98,7 @@ pub use model::{
 };
 pub use overload::{LoadShedder, OverloadEpisode};
 pub use profiles::Committed;
+pub use relays::rpc::INBOUND_BRIDGE_SHARD;
 pub use resend::rpc::Missed;
 pub use rollouts::client::{Executions, RolloutProgress};
 pub use router::{FleetRouter, Superseded, Timing};

@@ -101,6 +101,8 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
     let adopt = || slot.update_from(record, life);
     let before = shard.headcount.update(|| slot.client_entry(), adopt);
     shard.common.census.moved(before, slot.census_bucket());
+    shard.common.relays.set(slot.id(), record.relay_watch());
+
     let longest = shard.common.config.rules.heartbeat_timeout(record);
     let of_profile = || {
         shard
@@ -108,6 +110,7 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
             .profiles
             .load()
             .heartbeat_timeout(&record.attributes)
+            .filter(|_| record.attributes.relayed.is_none())
     };
     let longest = longest.map(|usual| of_profile().unwrap_or(usual));
     if slot.set_heartbeat_timeout(longest)

@@ -30,7 +30,7 @@ use super::{
     rpc::RecordDisconnects,
 };
 use crate::{
-    controllers::frames, router::Inner, rpc::route::Route, streams::checkpoint,
+    controllers::frames, relays, router::Inner, rpc::route::Route, streams::checkpoint,
     streams::forwarding, tasks::TaskHandle,
 };
 
@@ -72,6 +72,7 @@ pub struct GatewayTasks {
     task: JoinHandle<()>,
     _checkpoints: TaskHandle,
     _activity: TaskHandle,
+    _relays: TaskHandle,
 }
 
 impl GatewayTasks {
@@ -92,6 +93,7 @@ impl GatewayTasks {
         Self {
             _checkpoints: checkpoint::spawn(Arc::clone(&inner)),
             _activity: activity::spawn_reports(Arc::clone(&inner)),
+            _relays: relays::checker::spawn(Arc::clone(&inner)),
             inner,
             stop,
             task,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    device::{Announcement, Heartbeat},
+    device::{Announcement, Heartbeat, Relay, RelayStatus},
     ids::{DeviceId, NodeId},
 };
 
@@ -10,6 +10,7 @@ use super::model::{HeartbeatAck, HeartbeatPayload};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
+    relays::rpc::{CheckRelays, RecordRelayed},
     responses,
     rpc::{Rpc, Target, macros::requests},
 };
@@ -19,6 +20,8 @@ requests! {
         Record(RecordHeartbeat) since V0_2,
         GetLast(GetLastHeartbeat) since V0_2,
         Announce(AnnouncePresence) since V0_2,
+        Relayed(RecordRelayed) since V0_4,
+        CheckRelays(CheckRelays) since V0_4,
     }
 }
 
@@ -31,6 +34,8 @@ responses! {
         Last(Option<HeartbeatPayload>),
         /// The record, if it exists, reflects the announcement.
         Announced(()),
+        Relayed(bool),
+        Relays(Vec<(Relay, RelayStatus)>),
     }
 }
 

@@ -41,7 +41,7 @@ pub(super) struct Job {
     pub(super) profile: Arc<Profile>,
     pub(super) device: DeviceId,
     pub(super) meant: Interpretation,
-    /// `None` if the device went offline without announcing it.
+    /// `None` if the device's presence changed without an announcement.
     pub(super) message: Option<Message>,
     pub(super) speaker: MessageSource,
     pub(super) is_will: bool,
@@ -194,14 +194,17 @@ impl FleetRouter {
 
     /// A device that another client publishes for is registered like one that sends heartbeats.
     async fn register(&self, job: &Job) -> Result<(), JobError> {
-        if job.is_heartbeat() {
+        let is_relayed = self.is_relayed(job);
+        if is_relayed {
+            self.record_relayed(job).await?;
+        } else if job.is_heartbeat() {
             self.send_job_heartbeat(job).await?;
         }
         if job.message.is_none() || self.is_assignment_cached(job) {
             return Ok(());
         }
         let mut is_known = self.assign_profile(&job.profile, &job.device, true).await?;
-        if !is_known && job.counts_as_activity() {
+        if !is_known && !is_relayed && job.counts_as_activity() {
             self.send_job_heartbeat(job).await?;
             is_known = self.assign_profile(&job.profile, &job.device, true).await?;
         }

@@ -133,7 +133,8 @@ impl FleetRouter {
             caller: crate::caller::author(),
             is_will: matches!(author, Author::Unverified),
         };
-        if !job.meant.is_durable() && !job.is_heartbeat() && self.is_assignment_cached(&job) {
+        let affects_presence = job.is_heartbeat() || self.is_relayed(&job);
+        if !job.meant.is_durable() && !affects_presence && self.is_assignment_cached(&job) {
             return None;
         }
         // Awaiting a will would deadlock: the device's actor publishes it and would also have to

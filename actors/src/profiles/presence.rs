@@ -5,17 +5,19 @@ use std::sync::Arc;
 
 use tokio::task::AbortHandle;
 use umbel_core::{
-    device::{Announcement, Presence},
+    device::{Announcement, MISSED_HEARTBEATS, Presence, Reason, Relay, RelayedMessage, Signal},
     ids::ClientId,
     json::Json,
     profiles::{CONNECTED, Interpretation},
+    streams::NotStored,
     supervision::critical,
 };
 
-use super::apply::{Job, MessageSource};
+use super::apply::{Job, JobError, MessageSource};
 use crate::{
     feed::{Delivery, FleetEventKind},
     model::Refused,
+    relays::rpc::RecordRelayed,
     router::FleetRouter,
 };
 
@@ -28,7 +30,7 @@ pub(super) struct PresenceChange {
 }
 
 /// Spawns a task that synthesizes an offline announcement for this node's devices that go offline
-/// without an announcement or a will.
+/// without an announcement or a will, and an online announcement for relayed devices that return.
 pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
     let (mut events, router) = (router.events(None), Arc::downgrade(&router.0));
     let watching = tokio::spawn(critical("profile_presence", async move {
@@ -41,9 +43,12 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
             let Some(router) = router.upgrade().map(FleetRouter) else {
                 return;
             };
-            if let FleetEventKind::Presence { presence, .. } = event.kind
-                && presence == Presence::Offline.as_str()
-                && let Some(job) = router.offline_job(&event.device)
+            if let FleetEventKind::Presence {
+                presence, reason, ..
+            } = event.kind
+                && (presence == Presence::Offline.as_str() || reason == Reason::HeardAgain.as_str())
+                && let Some(job) =
+                    router.unannounced_job(&event.device, presence == Presence::Online.as_str())
             {
                 drop(router.submit(job));
             }
@@ -52,10 +57,65 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
     watching.abort_handle()
 }
 
+/// Returns `None` if the job has no meaning for presence.
+fn relayed_message(job: &Job) -> Option<RelayedMessage> {
+    let message = job.message.as_ref()?;
+    let clears_retained = message.retain && message.payload.is_empty();
+    let signal = match job.meant.presence {
+        Some(false) if job.is_will => Signal::Will,
+        Some(false) if clears_retained => Signal::Cleared,
+        Some(false) => Signal::Offline,
+        _ if job.is_will || clears_retained => return None,
+        Some(true) => Signal::Online {
+            is_retained: message.retain,
+        },
+        None => Signal::Activity {
+            ends_offline: !job.profile.announces_online(),
+        },
+    };
+    Some(RelayedMessage {
+        relay: Relay::of(message),
+        signal,
+        timeout: job
+            .profile
+            .heartbeat
+            .map(|interval| interval * MISSED_HEARTBEATS),
+        principal: message
+            .publisher
+            .as_ref()
+            .map(ToString::to_string)
+            .unwrap_or_default(),
+    })
+}
+
 impl FleetRouter {
-    fn offline_job(&self, client: &ClientId) -> Option<Job> {
+    /// Until every node runs 0.4, the messages of other clients count as plain heartbeats.
+    pub(super) fn is_relayed(&self, job: &Job) -> bool {
+        job.speaker == MessageSource::Other && self.0.supports::<RecordRelayed>()
+    }
+
+    pub(super) async fn record_relayed(&self, job: &Job) -> Result<(), JobError> {
+        let Some(message) = relayed_message(job) else {
+            return Ok(());
+        };
+        let device = job.device.clone();
+        if !self.0.call(RecordRelayed { device, message }).await? {
+            return Err(JobError::Rejected("an app uses this name".to_owned()));
+        }
+
+        if job.is_heartbeat() {
+            let stored = self.0.tap_heartbeat(&job.device, None).wait().await;
+            stored.map_err(|NotStored| Refused::NotStored)?;
+        }
+        Ok(())
+    }
+
+    fn unannounced_job(&self, client: &ClientId, is_online: bool) -> Option<Job> {
         let (fleet, device) = (&self.0.fleet, client.as_device()?);
         let view = fleet.client(client).ok()??;
+        if is_online && view.record.attributes.relayed.is_none() {
+            return None;
+        }
         let profiles = fleet.common.profiles.load();
         let profile = profiles.for_device(&view.record.attributes)?;
         // A device that announced going offline and is still connected has already had its job.
@@ -63,7 +123,7 @@ impl FleetRouter {
             profile: Arc::clone(profile),
             device,
             meant: Interpretation {
-                presence: Some(false),
+                presence: Some(is_online),
                 ..Interpretation::default()
             },
             message: None,
@@ -86,7 +146,7 @@ impl FleetRouter {
         else {
             return Ok(None);
         };
-        if job.message.is_some() {
+        if job.message.is_some() && !self.is_relayed(job) {
             let through = job.connection_epoch();
             self.announce(&job.device, Announcement { is_online, through })
                 .await?;

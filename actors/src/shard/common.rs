@@ -43,6 +43,7 @@ use crate::{
     metrics::Meters,
     model::Refused,
     ports::{Clock, Outbox},
+    relays::watches::RelayWatches,
     streams::registry::Streams,
 };
 
@@ -100,6 +101,7 @@ pub(crate) struct Common {
     pub(crate) streams: Streams,
     pub(crate) contracts: ArcSwap<Contracts>,
     pub(crate) profiles: ArcSwap<Profiles>,
+    pub(crate) relays: RelayWatches,
     /// Unset if the fleet stores no history.
     pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
     /// Unset if the fleet has no router. Weak, because the router owns the fleet.
@@ -135,6 +137,7 @@ impl Common {
             streams: Streams::new(),
             contracts: ArcSwap::default(),
             profiles: ArcSwap::default(),
+            relays: RelayWatches::default(),
             history: OnceLock::new(),
             gateways: OnceLock::new(),
             idle: Mutex::default(),

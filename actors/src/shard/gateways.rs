@@ -29,6 +29,9 @@ pub(crate) trait Gateways: Send + Sync {
         epoch: SessionEpoch,
     ) -> BoxFuture<'a, Option<HoldStatus>>;
 
+    /// Returns the state of an inbound bridge on this node, if it is known.
+    fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool>;
+
     /// Returns those of `wills` that other nodes have published. Waits for nodes that may
     /// reconnect, but not for nodes that are gone.
     fn published_elsewhere(&self, wills: Vec<WillId>) -> BoxFuture<'_, HashSet<WillId>>;

@@ -313,6 +313,7 @@ impl Shard {
             .headcount
             .update(|| slot.client_entry(), || slot.clear());
         self.common.census.moved(before, None);
+        self.common.relays.set(slot.id(), None);
         self.index.write().remove(slot.id().as_str());
         self.configured
             .set_state(slot.configuration_state(), SyncState::None);

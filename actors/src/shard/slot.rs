@@ -10,7 +10,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicU8, AtomicU16, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -130,7 +130,7 @@ pub(crate) struct Slot {
     /// Interned ID of the gateway incarnation that holds the connection.
     life: AtomicU32,
     /// Heartbeat timeout in seconds. 0 unless the device's presence depends only on heartbeats.
-    silence_max: AtomicU16,
+    silence_max: AtomicU32,
     presence: AtomicU8,
     flags: AtomicU8,
     /// Sync state of the device's configuration.
@@ -158,7 +158,7 @@ impl Slot {
             last_seen: AtomicU64::new(0),
             online_epoch: AtomicU64::new(0),
             life: AtomicU32::new(NO_INCARNATION),
-            silence_max: AtomicU16::new(0),
+            silence_max: AtomicU32::new(0),
             presence: AtomicU8::new(0),
             flags: AtomicU8::new(0),
             configured: state::AtomicSyncState::default(),
@@ -189,7 +189,7 @@ impl Slot {
     /// it.
     pub(crate) fn set_heartbeat_timeout(&self, longest: Option<Duration>) -> bool {
         let seconds = longest.map_or(0, |longest| longest.as_millis().div_ceil(1000));
-        let seconds = u16::try_from(seconds).unwrap_or(u16::MAX);
+        let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
         let before = self.silence_max.swap(seconds, Ordering::AcqRel);
         seconds > 0 && seconds != before
     }

@@ -105,7 +105,8 @@ impl Author {
                     let kind = if writer == client { kind } else { Kind::App };
                     Some(Self::client(writer, kind))
                 }),
-            Input::Create { .. }
+            Input::Relayed(_)
+            | Input::Create { .. }
             | Input::SetAttributes { .. }
             | Input::Delete { .. }
             | Input::Mirror(_) => caller.cloned(),
@@ -114,6 +115,7 @@ impl Author {
             | Input::Timer(_)
             | Input::WillPublished { .. }
             | Input::HeartbeatLate { .. }
+            | Input::RelayChecked { .. }
             | Input::Expire { .. }
             | Input::ExpireShadow { .. }
             | Input::Failed { .. } => None,

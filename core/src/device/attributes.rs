@@ -68,6 +68,8 @@ pub struct Attributes {
     pub unversioned: u64,
     /// Set by connects, not by patches. Since 0.4.
     pub unattached_use: Option<super::UnattachedUse>,
+    /// Set by relayed messages, not by patches. Since 0.4.
+    pub relayed: Option<Box<super::RelayState>>,
 }
 
 /// An invalid attribute patch.

@@ -62,7 +62,7 @@ impl Default for HeartbeatRule {
 }
 
 impl DeviceRecord {
-    /// Whether the device is online by its heartbeats alone.
+    /// Whether the device is online without a connection: by heartbeats, or through a relay.
     pub fn is_online_by_heartbeat(&self) -> bool {
         self.presence == Presence::Online
             && self.evidence != Evidence::Site
@@ -85,7 +85,9 @@ impl Rules {
         let rule = &self.heartbeats;
         let of_type = record.attributes.device_type.as_ref();
         let of_type = of_type.and_then(|of_type| rule.by_type.get(of_type));
-        Some(of_type.copied().unwrap_or(rule.every) * MISSED_HEARTBEATS)
+        let default = of_type.copied().unwrap_or(rule.every) * MISSED_HEARTBEATS;
+        let relayed = record.attributes.relayed.as_ref();
+        relayed.map_or(Some(default), |state| state.heartbeat_timeout(default))
     }
 }
 
@@ -114,12 +116,16 @@ pub(super) fn on_heartbeat(scene: InputContext<'_>, heartbeat: &Heartbeat) -> Ch
     if turn.record.may_be_connected() || turn.record.presence == Presence::Online {
         return reply_only(Reply::Done);
     }
+    // The owner sends the default for a message that arrived during the commit of a timeout.
+    if *heartbeat != Heartbeat::default() || turn.record.reason != Reason::HeartbeatLate {
+        turn.record.attributes.relayed = None;
+    }
     turn.go_online(heartbeat);
     turn.finish(Some(Reply::Done))
 }
 
 impl<'a> RecordUpdate<'a> {
-    fn go_online(&mut self, heartbeat: &Heartbeat) {
+    pub(super) fn go_online(&mut self, heartbeat: &Heartbeat) {
         let reason = if self.record.reason == Reason::HeartbeatLate {
             Reason::HeardAgain
         } else {

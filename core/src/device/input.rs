@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Announcement, ShadowFields,
+    Announcement, RelayStatus, RelayWatch, RelayedMessage, ShadowFields,
     config_shadow::ConfigDelivery,
     heartbeat::{Heartbeat, HeartbeatRule},
     mirror::Mirror,
@@ -45,6 +45,13 @@ pub enum Input {
     Heartbeat(Heartbeat),
     /// An explicit presence message arrived.
     Announced(Announcement),
+    /// Another client published a message of the device.
+    Relayed(Box<RelayedMessage>),
+    /// The shard owner has read the status of the device's relay.
+    RelayChecked {
+        watch: RelayWatch,
+        status: RelayStatus,
+    },
     /// The heartbeat timeout elapsed.
     HeartbeatLate {
         /// The time of the last heartbeat, if known.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Change, DeviceRecord, Disconnect, Effect, Input, Kind, RecordChange, RecordWrite, Reply, Rules,
-    Timer, announcement, config_failure, expiry, heartbeat, mirror, registry,
+    Timer, announcement, config_failure, expiry, heartbeat, mirror, registry, relay,
 };
 use crate::{
     ids::{ClientId, DeviceId, SessionEpoch},
@@ -40,6 +40,10 @@ pub fn handle(
         Input::WillPublished { epoch } => scene.update_existing(|turn| turn.will_published(epoch)),
         Input::Heartbeat(heartbeat) => heartbeat::on_heartbeat(scene, &heartbeat),
         Input::Announced(said) => announcement::on_announcement(scene, said),
+        Input::Relayed(message) => relay::on_message(scene, &message),
+        Input::RelayChecked { watch, status } => {
+            scene.update_existing(|update| update.on_relay_status(&watch, status))
+        },
         Input::HeartbeatLate { seen } => {
             scene.update_existing(|turn| turn.on_heartbeat_timeout(seen))
         },

@@ -92,6 +92,7 @@ fn mirror_record(scene: InputContext<'_>, said: Attributes, listed: bool) -> Cha
         derived: std::mem::take(&mut record.attributes.derived),
         unversioned: record.attributes.unversioned + u64::from(is_unversioned),
         unattached_use: record.attributes.unattached_use,
+        relayed: record.attributes.relayed.take(),
         ..said
     };
     record.revision = record.revision.saturating_add(u64::from(!is_new));

@@ -35,6 +35,7 @@ mod presence;
 mod properties;
 mod record;
 mod registry;
+mod relay;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -70,4 +71,7 @@ pub use ownership::{ClientIdProof, ListenerProofs, PROFILE_ATTRIBUTE, PROFILE_SE
 pub use record::{
     DeviceRecord, Evidence, FlapCounter, Kind, LastError, Link, NEVER_EXPIRES, PendingWill,
     Presence, Reason, Session, VersionNumber, Will,
+};
+pub use relay::{
+    BRIDGE_PUBLISHER_PREFIX, Relay, RelayState, RelayStatus, RelayWatch, RelayedMessage, Signal,
 };

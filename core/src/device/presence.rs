@@ -148,6 +148,9 @@ impl RecordUpdate<'_> {
         if self.record.presence != presence {
             self.record.since = self.now;
         }
+        if matches!(evidence, Evidence::Connection | Evidence::Site) {
+            self.record.attributes.relayed = None;
+        }
         self.record.presence = presence;
         self.record.reason = reason;
         self.record.evidence = evidence;

@@ -67,7 +67,7 @@ pub(super) fn delete(scene: InputContext<'_>, if_match: Option<u64>) -> Change {
     let reason = DisconnectReason::ApiInitiated {
         prevent_will: false,
     };
-    if turn.record.is_online_by_heartbeat() {
+    if turn.record.has_open_period() {
         turn.publish_heartbeat_end(reason);
     }
     if let Some(session) = turn.record.session.take() {

@@ -27,6 +27,7 @@ fn camera() -> DeviceRecord {
             region: None,
             unversioned: 0,
             unattached_use: None,
+            relayed: None,
             groups: ["doors", "Floor-3"]
                 .map(|group| Name::parse(group).expect(group))
                 .into(),

@@ -491,6 +491,7 @@ fn as_patch(said: &Attributes) -> JsonObject {
         derived: _,
         unversioned: _,
         unattached_use: _,
+        relayed: _,
     } = said;
     let patch = json!({ "type": device_type, "site": site, "region": region, "groups": groups, "tags": tags, "attributes": free,
         "location": location, "maintenance": maintenance });

@@ -3,7 +3,10 @@
 use std::{future::Future, pin::Pin};
 
 use super::Report;
-use crate::{ids::DeviceId, message::Message};
+use crate::{
+    ids::{ClientId, DeviceId},
+    message::Message,
+};
 
 /// A message is not known to be on disk, so its publisher must get no acknowledgment. It may still
 /// be written, in whole or in part.
@@ -88,6 +91,9 @@ pub trait SinkPort: Send + Sync {
     /// cluster-generated messages and those that match no stream. Must be very cheap for messages
     /// that match no sink.
     fn tap(&self, message: &Message) -> Option<SpoolFuture>;
+
+    /// Whether the bridge that publishes under this ID receives from its broker. `None` while it connects.
+    fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool>;
 }
 
 /// The interface to a node's history store.

@@ -25,7 +25,7 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use umbel_core::{
     changes,
-    ids::Name,
+    ids::{ClientId, Name},
     message::Message,
     sinks::{DeadLetter, Sink, State, Status, Target},
     streams::{SinkPort, SpoolFuture, StreamOutput},
@@ -395,6 +395,22 @@ impl Sinks {
 }
 
 impl SinkPort for Sinks {
+    fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool> {
+        let all = self.all.read();
+        if all.is_empty() && !self.folders.lock().is_empty() {
+            // The node is stopping, and another one takes its bridges over.
+            return None;
+        }
+        let found = all.iter().find(|(name, running)| {
+            bridge::publishes_as(name, publisher)
+                && !running.sink.is_paused
+                && matches!(&running.sink.target, Target::Mqtt(target) if !target.inbound.is_empty())
+        });
+        found.map_or(Some(false), |(_, running)| {
+            running.queue.stats.is_receiving()
+        })
+    }
+
     fn offer(&self, offer: StreamOutput<'_>) -> Option<SpoolFuture> {
         let mut receipts = Vec::new();
         let all = self.all.read();

@@ -57,6 +57,8 @@ struct Inner {
     status: Status,
     outbound: State,
     inbound: State,
+    /// Whether a bridge has its inbound connections. `None` while it connects.
+    is_receiving: Option<bool>,
     oldest: Option<Timestamp>,
     error_logged_at: Timestamp,
     /// An error was logged, and the recovery has not been logged yet.
@@ -90,8 +92,17 @@ impl Stats {
     pub(crate) fn restarted(&self, state: State, spool_bytes_max: u64) {
         let mut inner = self.inner.lock();
         (inner.outbound, inner.inbound) = (state, State::Ok);
+        inner.is_receiving = None;
         inner.status.spool_bytes_max = spool_bytes_max;
         inner.error_logged_at = Timestamp::default();
+    }
+
+    pub(crate) fn is_receiving(&self) -> Option<bool> {
+        self.inner.lock().is_receiving
+    }
+
+    pub(crate) fn set_receiving(&self, is_receiving: Option<bool>) {
+        self.inner.lock().is_receiving = is_receiving;
     }
 
     pub(crate) fn succeeded(&self, direction: Direction) {

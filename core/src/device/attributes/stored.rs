@@ -56,6 +56,9 @@ impl Attributes {
         if let Some(used) = &self.unattached_use {
             put("used", "unattached", used.as_str());
         }
+        if let Some(Ok(state)) = self.relayed.as_ref().map(serde_json::to_string) {
+            put("via", "relay", &state);
+        }
         if self.unversioned > 0 {
             put("count", "unversioned", &self.unversioned.to_string());
         }
@@ -81,6 +84,7 @@ impl Attributes {
             ("at", "gps") => self.location.gps = Some(value.parse().ok()?),
             ("is", "maintenance") => self.maintenance = true,
             ("used", "unattached") => self.unattached_use = Some(UnattachedUse::by(value)),
+            ("via", "relay") => self.relayed = Some(serde_json::from_str(value).ok()?),
             ("count", "unversioned") => self.unversioned = value.parse().ok()?,
             ("issued", version) => {
                 let mark = u32::from_str_radix(value, 16).ok()?;

@@ -9,6 +9,7 @@ mod listed;
 mod names;
 mod online;
 mod presence_messages;
+mod relays;
 mod shadows;
 mod wills;
 

@@ -10,13 +10,14 @@ use std::{
 use ring::hmac;
 use tokio::{sync::watch, time::timeout};
 use umbel_actors::{
+    INBOUND_BRIDGE_SHARD,
     ports::{BoxFuture, Clock},
     tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
     catalog::{Change, ChangeError, Decision, InvalidField, Kind, Resource, decide},
-    ids::{Name, NodeId, ShardId},
+    ids::{Name, NodeId},
     message::Message,
     sinks::Sink,
     time::Timestamp,
@@ -32,8 +33,6 @@ use crate::catalog::secrets;
 
 /// Subdirectory of the data directory.
 const SPOOLS: &str = "spool";
-/// The owner of this shard receives inbound messages from other brokers.
-const INBOUND: ShardId = ShardId(0);
 /// Retry interval for confirming the catalog before orphaned spools are deleted.
 const ORPHAN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Time for healthy sinks to flush during shutdown.
@@ -222,7 +221,10 @@ impl Host for SinkHost {
     }
 
     fn runs_inbound_bridges(&self) -> bool {
-        let owner = self.nodes.upgrade().and_then(|nodes| nodes.owner(INBOUND));
+        let owner = self
+            .nodes
+            .upgrade()
+            .and_then(|nodes| nodes.owner(INBOUND_BRIDGE_SHARD));
         owner.is_some_and(|owner| owner.node == self.me)
     }
 

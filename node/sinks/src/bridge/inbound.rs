@@ -60,6 +60,9 @@ pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
     };
     let mut failures = 0_u32;
     loop {
+        if !queue.host.runs_inbound_bridges() {
+            queue.stats.set_receiving(None);
+        }
         turn(true).await;
         let before = queue.stats.status().received;
         tokio::select! {
@@ -68,6 +71,9 @@ pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
                 if queue.stats.status().received > before {
                     failures = 0;
                 }
+                // The devices behind the bridge go offline only if the reconnect fails too.
+                let was_receiving = queue.stats.is_receiving() == Some(true);
+                queue.stats.set_receiving((!was_receiving).then_some(false));
                 queue.stats.failed(Direction::In, &why);
                 sleep(BACKOFF.delay(failures, mix(seed, failures.into()))).await;
                 failures = failures.saturating_add(1);
@@ -137,6 +143,7 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
         return Err("the bridge no longer has `in`".to_owned());
     }
 
+    queue.stats.set_receiving(Some(true));
     let unconfirmed = AtomicUsize::new(links.len());
     let rejected = parking_lot::Mutex::default();
     let mut sessions = Vec::new();
@@ -455,5 +462,6 @@ mod tests {
             () = send_backlog(listener, BACKLOG) => {},
         }
         assert_eq!(queue.stats.status().received, u64::from(BACKLOG));
+        assert_eq!(queue.stats.is_receiving(), Some(true));
     }
 }

@@ -10,6 +10,7 @@ mod inbound;
 mod outbound;
 
 use umbel_core::{
+    device::BRIDGE_PUBLISHER_PREFIX as PUBLISHER_PREFIX,
     ids::{ClientId, Name},
     message::Message,
     sinks::Bridge,
@@ -19,13 +20,17 @@ pub(crate) use self::{inbound::receive, outbound::Outbound};
 
 /// User property that names a cluster through which a message has passed.
 const VIA: &str = "umbel-via";
-/// Client ID prefix of inbound messages. No device ID can have it.
-const PUBLISHER_PREFIX: &str = "$bridge/";
 
 /// Returns whether a message arrived over this bridge.
 pub(crate) fn arrived_via(sink: &Name, message: &Message) -> bool {
-    let publisher = message.publisher.as_ref().map(ClientId::as_str);
-    publisher.and_then(|id| id.strip_prefix(PUBLISHER_PREFIX)) == Some(truncate_name(sink))
+    message
+        .publisher
+        .as_ref()
+        .is_some_and(|publisher| publishes_as(sink, publisher))
+}
+
+pub(crate) fn publishes_as(sink: &Name, publisher: &ClientId) -> bool {
+    publisher.as_str().strip_prefix(PUBLISHER_PREFIX) == Some(truncate_name(sink))
 }
 
 /// Truncates a sink name to fit in a client ID.

@@ -18,7 +18,7 @@
     none: 'no activity yet',
     connection: 'accepted connection',
     traffic: 'recent traffic',
-    farewell: 'disconnect by client',
+    farewell: 'disconnect or offline message',
     silence: 'timeout',
     gateway_gone: 'loss of the gateway node',
     owner_restarted: 'restart of the shard owner',
@@ -77,6 +77,8 @@
     {/if}
     {#if device.evidence}<dt>State based on</dt>
       <dd>{EVIDENCE[device.evidence] ?? humanize(device.evidence)}</dd>{/if}
+    {#if device.relay}<dt>Relayed by</dt>
+      <dd>{device.relay}</dd>{/if}
     <dt>Created</dt>
     <dd><Time at={device.created_at} absolute /></dd>
   </dl>

@@ -66,6 +66,7 @@ pub(super) fn device(device: &Value, style: Style) -> String {
         )
     }));
     let inventory = [
+        ("relay", &device["relay"]),
         ("maintenance", &device["maintenance"]),
         ("zone", &at["zone"]),
         ("floor", &at["floor"]),

@@ -39,6 +39,10 @@ pub(crate) struct Device {
     pub since: Option<Moment>,
     /// The observation that the state is based on, such as `socket closed`.
     pub evidence: Option<String>,
+    /// The client ID of the bridge or gateway that the state depends on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    pub relay: Option<String>,
     /// Whether the device recently lost its connection too often.
     pub flapping: bool,
     /// When the device was last active. Exact while the device is connected to this node. Kept in memory only.
@@ -116,6 +120,10 @@ impl From<&DeviceView> for Device {
             reason: Some(record.reason.as_str().to_owned()),
             since: Some(record.since.into()),
             evidence: Some(record.evidence.as_str().to_owned()),
+            relay: said
+                .relayed
+                .as_ref()
+                .and_then(|state| Some(state.relay.as_ref()?.client.to_string())),
             flapping: view.flapping,
             last_seen: view.last_seen.or(record.last_seen).map(Into::into),
             heartbeat: None,

@@ -1,0 +1,127 @@
+//! Compares this node's relayed devices with their relays. Polling needs no state on the relay's
+//! owner, so neither a failover nor a lost message can hide the end of a connection.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use umbel_core::{
+    backoff::{Backoff, Jitter},
+    device::{Input, Relay, RelayStatus, RelayWatch},
+    ids::ClientId,
+};
+
+use super::rpc::{CheckRelays, shard_of};
+use crate::{
+    device::Work,
+    metrics::CommandKind,
+    model::Refused,
+    router::Inner,
+    rpc::client::items_of,
+    tasks::{Next, Task, TaskHandle, TaskResult},
+};
+
+/// Watches per round. A round sends one request to each owner.
+const WATCHES_MAX: usize = 4096;
+/// Device updates per round, which bounds the age of the statuses that they apply.
+const UPDATES_MAX: usize = 4096;
+/// Concurrent updates. Those of one shard share a log entry.
+const CONCURRENCY: usize = 128;
+
+pub(crate) fn spawn(router: Arc<Inner>) -> TaskHandle {
+    let started = Arc::clone(&router.fleet.common.relays.started);
+    let backoff = Backoff {
+        first: router.timing.retry_every,
+        max: router.timing.retry_every,
+        jitter: Jitter::None,
+    };
+    let checker = Checker {
+        router,
+        cursor: None,
+    };
+    Task::new("relay_check")
+        .on(started)
+        .backoff(backoff)
+        .spawn(checker, |checker| Box::pin(checker.run()))
+}
+
+struct Checker {
+    router: Arc<Inner>,
+    cursor: Option<RelayWatch>,
+}
+
+impl Checker {
+    async fn run(&mut self) -> TaskResult {
+        let index = &self.router.fleet.common.relays;
+        let start = self.cursor.take();
+        let watches = index.page(start.as_ref(), WATCHES_MAX);
+        if watches.is_empty() && start.is_none() {
+            return Ok(Next::Scheduled);
+        }
+        self.cursor = watches.get(WATCHES_MAX - 1).cloned();
+
+        let statuses = self.statuses(&watches).await?;
+        let mut updates = Vec::new();
+        for watch in &watches {
+            if let Some(&status) = statuses.get(&watch.relay)
+                && watch.transition(status).is_some()
+            {
+                for device in index.devices(watch, UPDATES_MAX - updates.len()) {
+                    let watch = watch.clone();
+                    updates.push((device, Input::RelayChecked { watch, status }));
+                }
+            }
+        }
+
+        self.apply(&updates).await?;
+        if updates.len() == UPDATES_MAX {
+            self.cursor = start;
+            return Ok(Next::After(Duration::ZERO));
+        }
+        Ok(Next::After(self.router.timing.retry_every))
+    }
+
+    /// Omits a relay whose shard has no owner, so its devices keep their presence.
+    async fn statuses(
+        &self,
+        watches: &[RelayWatch],
+    ) -> Result<BTreeMap<Relay, RelayStatus>, Refused> {
+        let mut relays = Vec::with_capacity(watches.len());
+        for watch in watches {
+            relays.push((
+                shard_of(&self.router.fleet, &watch.relay),
+                watch.relay.clone(),
+            ));
+        }
+        let mut shards: Vec<_> = relays.iter().map(|(shard, _)| *shard).collect();
+        shards.sort_unstable();
+        shards.dedup();
+
+        let gathering = self.router.gather_from(shards, |shards| CheckRelays {
+            relays: items_of(&relays, &shards),
+        });
+        let (replies, _missing) = gathering.await?;
+        Ok(replies.into_iter().flatten().collect())
+    }
+
+    /// A device whose update fails keeps its watch, so the next round retries it.
+    async fn apply(&self, updates: &[(ClientId, Input)]) -> Result<(), Refused> {
+        let mut outcome = Ok(());
+        for batch in updates.chunks(CONCURRENCY) {
+            let mut calls = Vec::with_capacity(batch.len());
+            for (device, input) in batch {
+                let work = Work::Input(Box::new(input.clone()));
+                calls.push(self.router.fleet.call_actor(
+                    device,
+                    CommandKind::Disconnect,
+                    work,
+                    None,
+                ));
+            }
+            let results = join_all(calls).await;
+            if let Some(error) = results.into_iter().find_map(Result::err) {
+                outcome = Err(error);
+            }
+        }
+        outcome
+    }
+}

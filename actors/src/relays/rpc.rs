@@ -1,0 +1,137 @@
+//! Requests about relays and their devices. They are rows of the heartbeat table.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    device::{self, Input, Presence, Relay, RelayStatus, RelayedMessage, Reply, Signal},
+    ids::{ClientId, DeviceId, NodeId, ShardId},
+};
+
+use crate::{
+    device::Work,
+    fleet::{LocalFleet, unexpected},
+    metrics::CommandKind,
+    model::Refused,
+    rpc::{Rpc, Target},
+};
+
+/// The owner of this shard receives the messages of bridges to other brokers.
+pub const INBOUND_BRIDGE_SHARD: ShardId = ShardId(0);
+
+/// Returns the shard whose owner knows the status of a relay.
+pub(super) fn shard_of(fleet: &LocalFleet, relay: &Relay) -> ShardId {
+    relay
+        .epoch
+        .map_or(INBOUND_BRIDGE_SHARD, |_| fleet.shard(&relay.client).id)
+}
+
+/// Applies a relayed message to its device's presence. Replies `false` if an app has the ID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordRelayed {
+    pub device: DeviceId,
+    pub message: RelayedMessage,
+}
+
+impl Rpc for RecordRelayed {
+    type Reply = bool;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.device.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<bool, Refused> {
+        let client = ClientId::from(self.device);
+        let signal = self.message.signal;
+        let is_heartbeat = matches!(signal, Signal::Activity { .. } | Signal::Online { .. });
+        let input = Input::Relayed(Box::new(self.message));
+        fleet
+            .common
+            .meters
+            .heartbeats
+            .increment(is_heartbeat.into());
+
+        let is_online = is_heartbeat && touch_if_online(fleet, &client);
+        if is_online
+            && matches!(signal, Signal::Activity { .. })
+            && is_noop(fleet, &client, &input)?
+        {
+            return Ok(true);
+        }
+
+        let work = Work::Input(Box::new(input));
+        match fleet
+            .call_actor(&client, CommandKind::Connect, work, None)
+            .await?
+        {
+            Some(Reply::Done) => {},
+            Some(Reply::NotFound) => return Ok(false),
+            Some(Reply::NotListed) => return Err(Refused::NotListed),
+            other => return Err(unexpected(&client, other.as_ref())),
+        }
+        if is_heartbeat {
+            touch_if_online(fleet, &client);
+        }
+        Ok(true)
+    }
+}
+
+/// A cached state of an offline device must not move its `last_seen`.
+fn touch_if_online(fleet: &LocalFleet, client: &ClientId) -> bool {
+    fleet.shard(client).find(client).is_some_and(|slot| {
+        slot.presence() == Presence::Online && slot.record_heartbeat(fleet.common.clock.tick())
+    })
+}
+
+/// Most messages change nothing, and so need not queue for the device's actor.
+fn is_noop(fleet: &LocalFleet, client: &ClientId, input: &Input) -> Result<bool, Refused> {
+    let common = &fleet.common;
+    Ok(fleet.client(client)?.is_some_and(|view| {
+        let record = Some(view.record.as_ref());
+        let now = common.clock.shared();
+        let change = device::handle(client, record, input.clone(), now, &common.config.rules);
+        matches!(change.record, device::RecordChange::Keep)
+    }))
+}
+
+/// Reads the status of relays. The reply omits those whose status this node does not know.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckRelays {
+    pub relays: Vec<Relay>,
+}
+
+impl Rpc for CheckRelays {
+    type Reply = Vec<(Relay, RelayStatus)>;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let mut statuses = Vec::with_capacity(self.relays.len());
+        for relay in self.relays {
+            if let Some(status) = status_of(fleet, &relay) {
+                statuses.push((relay, status));
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(statuses)
+    }
+}
+
+fn status_of(fleet: &LocalFleet, relay: &Relay) -> Option<RelayStatus> {
+    let shard = fleet.shard_by_id(shard_of(fleet, relay))?;
+    let term = shard.term().ok()?;
+
+    let status = match (relay.epoch, shard.find(&relay.client)) {
+        (None, _)
+            if fleet
+                .common
+                .gateways()?
+                .is_bridge_connected(&relay.client)? =>
+        {
+            RelayStatus::Up(None)
+        },
+        (None, _) | (_, None) => RelayStatus::GONE,
+        (Some(epoch), Some(slot)) if slot.is_online_as(epoch) => RelayStatus::Up(Some(epoch)),
+        (Some(_), Some(_)) => {
+            let record = shard.load_device(&relay.client).ok()?;
+            record.as_deref().map_or(RelayStatus::GONE, RelayStatus::of)
+        },
+    };
+    shard.ensure_term(term).ok().map(|()| status)
+}

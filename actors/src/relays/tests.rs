@@ -1,0 +1,204 @@
+//! Relayed presence in a cluster, from the published message to the record.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use umbel_core::{
+    cluster::Release,
+    device::{DisconnectReason, Presence, Relay, RelayStatus, RelayedMessage, Signal},
+    ids::{ClientId, SessionEpoch},
+    message::{Message, Qos},
+    profiles::Profile,
+    streams::{Author, SinkPort, SpoolFuture, StreamOutput},
+    time::Timestamp,
+};
+
+use super::rpc::{CheckRelays, RecordRelayed};
+use crate::{
+    heartbeats::{
+        cluster_tests::hex,
+        rpc::{HeartbeatRequest, HeartbeatResponse},
+    },
+    tests::{client, connect_request, device, eventually, router::net::TestCluster},
+};
+
+const PLUG: &str = "zb-plug";
+
+/// Node 3 owns all shards.
+async fn cluster(heartbeat: Option<Duration>) -> Arc<TestCluster> {
+    let net = TestCluster::new(3).await;
+    let mut profile = Profile::shipped("zigbee2mqtt").unwrap();
+    profile.heartbeat = heartbeat;
+    for node in 1..=3 {
+        net.router(node)
+            .adopt_profiles(std::iter::once(profile.clone()).collect());
+    }
+    net
+}
+
+async fn connect_hub(net: &TestCluster, node: u64) -> SessionEpoch {
+    net.connect(node, "hub", connect_request(None))
+        .await
+        .unwrap()
+}
+
+async fn announce(net: &TestCluster, publisher: &str, epoch: SessionEpoch) {
+    let topic = "zigbee2mqtt/plug/availability".to_owned();
+    let message = Message {
+        publisher: Some(client(publisher)),
+        epoch,
+        retain: true,
+        ..Message::from_cluster(
+            topic,
+            "online".into(),
+            Qos::AtLeastOnce,
+            Timestamp::default(),
+        )
+    };
+    let committed = net.router(1).tap(&message, Author::Trusted).committed;
+    committed.unwrap().await.unwrap();
+    assert_eq!(net.presence(1, PLUG).await, Presence::Online);
+}
+
+#[tokio::test]
+async fn a_new_owner_follows_the_relay_through_a_disconnect_and_a_reconnect() {
+    let net = cluster(None).await;
+    let epoch = connect_hub(&net, 1).await;
+    announce(&net, "hub", epoch).await;
+
+    let owner = net.kill(3);
+    net.set_all_owners(Some(2));
+    net.confirm_dead(&owner);
+    net.wait_until_served().await;
+    assert_eq!(net.presence(1, PLUG).await, Presence::Online);
+
+    let updates = || net.count("$aws/things/zb-plug/shadow/update/documents");
+    let reason = DisconnectReason::KeepAliveTimeout;
+    net.disconnect(1, "hub", epoch, reason).await.unwrap();
+    net.wait_for_presence(1, PLUG, Presence::Offline).await;
+    assert_eq!(
+        net.view(1, PLUG).await.unwrap().record.reason.as_str(),
+        reason.as_str()
+    );
+    eventually("the shadow shows the disconnect", || updates() == 2).await;
+
+    connect_hub(&net, 1).await;
+    net.wait_for_presence(1, PLUG, Presence::Online).await;
+    eventually("the shadow shows the reconnect", || updates() == 3).await;
+}
+
+#[tokio::test]
+async fn devices_share_the_grace_period_of_a_relay_that_loses_its_gateway() {
+    let net = cluster(None).await;
+    announce(&net, "hub", connect_hub(&net, 1).await).await;
+    let disconnects = || net.count("$aws/events/presence/disconnected/zb-plug");
+
+    net.confirm_dead(&net.kill(1));
+    net.wait_for_presence(3, PLUG, Presence::Stale).await;
+    connect_hub(&net, 2).await;
+    net.wait_for_presence(3, PLUG, Presence::Online).await;
+    assert_eq!(disconnects(), 0);
+
+    net.confirm_dead(&net.kill(2));
+    net.wait_for_presence(3, PLUG, Presence::Stale).await;
+    net.clock.advance(Duration::from_secs(31));
+    net.wait_for_presence(3, PLUG, Presence::Offline).await;
+    eventually("the disconnect is published", || disconnects() == 1).await;
+}
+
+#[tokio::test]
+async fn a_daily_heartbeat_expires_after_three_days() {
+    let net = cluster(Some(Duration::from_hours(24))).await;
+    announce(&net, "http", SessionEpoch::default()).await;
+    let slot = net
+        .router(3)
+        .local()
+        .shard(&client(PLUG))
+        .find(&client(PLUG));
+    assert_eq!(
+        slot.unwrap().heartbeat_timeout(),
+        Some(Duration::from_hours(72))
+    );
+
+    net.clock.advance(Duration::from_hours(73));
+    net.wait_for_presence(1, PLUG, Presence::Offline).await;
+}
+
+struct Bridge(AtomicBool);
+
+impl SinkPort for Bridge {
+    fn offer(&self, _: StreamOutput<'_>) -> Option<SpoolFuture> {
+        None
+    }
+
+    fn tap(&self, _: &Message) -> Option<SpoolFuture> {
+        None
+    }
+
+    fn is_bridge_connected(&self, _: &ClientId) -> Option<bool> {
+        Some(self.0.load(Ordering::SeqCst))
+    }
+}
+
+#[tokio::test]
+async fn devices_follow_a_bridge_to_another_broker() {
+    let net = cluster(None).await;
+    let bridge = Arc::new(Bridge(AtomicBool::new(true)));
+    net.router(3)
+        .attach_sinks(Arc::clone(&bridge) as Arc<dyn SinkPort>);
+    announce(&net, "$bridge/home", SessionEpoch::default()).await;
+
+    for presence in [Presence::Offline, Presence::Online] {
+        bridge
+            .0
+            .store(presence == Presence::Online, Ordering::SeqCst);
+        net.wait_for_presence(1, PLUG, presence).await;
+    }
+}
+
+#[tokio::test]
+async fn no_relay_is_stored_until_every_node_runs_0_4() {
+    let net = cluster(None).await;
+    net.node(1).nodes.set_oldest_release(Release::V0_3);
+    announce(&net, "hub", connect_hub(&net, 1).await).await;
+    assert_eq!(
+        net.view(1, PLUG).await.unwrap().record.attributes.relayed,
+        None
+    );
+}
+
+#[test]
+fn relay_rpc_encoding_is_stable() {
+    let relay = Relay {
+        client: client("r"),
+        epoch: Some(SessionEpoch(5)),
+    };
+    let record = RecordRelayed {
+        device: device("d"),
+        message: RelayedMessage {
+            relay: Some(relay.clone()),
+            signal: Signal::Online { is_retained: true },
+            timeout: None,
+            principal: "p".to_owned(),
+        },
+    };
+    let check = CheckRelays {
+        relays: vec![relay.clone()],
+    };
+    let statuses = vec![(relay, RelayStatus::GONE)];
+    assert_eq!(
+        hex(&HeartbeatRequest::Relayed(record)),
+        "03016401017201050101000170"
+    );
+    assert_eq!(hex(&HeartbeatRequest::CheckRelays(check)), "040101720105");
+    assert_eq!(hex(&HeartbeatResponse::Relayed(true)), "0301");
+    assert_eq!(
+        hex(&HeartbeatResponse::Relays(statuses)),
+        "040101720105020504"
+    );
+}
