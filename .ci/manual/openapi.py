@@ -19,8 +19,11 @@ LIMITS = {
     "maxItems": "Maximum items",
     "maxProperties": "Maximum entries",
     "default": "Default",
+    "x-default": "Default",
+    "x-values": "Values",
     "example": "Example",
 }
+SHORTHANDS = {"list": "string or list of string", "map": "object or scalar"}
 API_INTRODUCTION = """\
 This page lists every operation of Umbel's HTTP API. [HTTP API schemas](http-schemas.md) describes the JSON bodies.
 Each node serves the same reference in its console at `/reference`, and the OpenAPI 3.1 document at `/api/openapi.json`.
@@ -72,7 +75,9 @@ class Api:
             if found := re.fullmatch(r"/api/v1/([a-z-]+)/\{name\}/revisions", path):
                 body = item["get"]["responses"]["200"]["content"]["application/json"]["schema"]
                 self.kinds[found[1]] = _target(body).removesuffix("Revisions")
-        self._per_kind = re.compile(f"(?:{'|'.join(self.kinds.values())})(Definition|Resources?|Revisions|Spec)")
+        self._per_kind = re.compile(
+            f"(?:{'|'.join(self.kinds.values())})((?:Definition|Spec)(?:Patch)?|Resources?|Revisions)"
+        )
         self.operations: list[tuple[str, str, Json]] = [
             (method.upper(), path, operation)
             for path, item in document["paths"].items()
@@ -106,7 +111,11 @@ class Api:
 
     def _type(self, schema: Json, schemas_page: str = "http-schemas.md") -> str:
         if name := self._shared_name(_target(schema)):
+            if name.endswith("Patch"):
+                return f"merge patch of {self._type({'$ref': name.removesuffix('Patch')}, schemas_page)}"
             return "[spec of the kind](resources.md)" if name == "KindSpec" else link(name, schemas_page)
+        if "type" not in schema and schema.get("x-format") in SHORTHANDS:
+            return SHORTHANDS[schema["x-format"]]
         if "enum" in schema:
             return ", ".join(f"`{value}`" for value in schema["enum"])
         if "oneOf" in schema:
@@ -200,15 +209,12 @@ class Api:
             "This page lists the JSON bodies of the [HTTP API](http-api.md). "
             "Schemas whose names begin with `Kind` are the same for all [resource kinds](resources.md)."
         ]
-        schemas = {self._shared_name(name): schema for name, schema in self.schemas.items()}
+        schemas = {self._shared_name(name): one for name, one in self.schemas.items() if not name.endswith("Patch")}
         del schemas["KindSpec"]
         for name, schema in sorted(schemas.items()):
             blocks += [f"## {name}", _description(schema)]
             fields = table(FIELDS, self._fields(schema, ""))
             blocks.append(fields or f"Type: {self._type(schema, '')}.")
-            for part in schema.get("allOf", []):
-                if _variants(self.schemas.get(_target(part), {})):
-                    blocks.append(f"It also has the fields of {self._type(part, '')}.")
             for number, variant in enumerate(_variants(schema), 1):
                 if "properties" in variant:
                     blocks += [f"Variant {number}: {_description(variant)}", table(FIELDS, self._fields(variant, ""))]

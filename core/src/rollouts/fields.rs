@@ -1,4 +1,7 @@
 //! The declared fields of rollouts.
+//!
+//! The released schema requires nothing within a stage or an abort rule, and must not become
+//! stricter. Only the descriptions name the required fields there.
 
 use super::{
     pacing_spec::{AT_END, RULES_MAX, STAGES_MAX, WINDOWS_MAX},
@@ -156,9 +159,8 @@ pub(super) const STAGE: ObjectSchema = ObjectSchema {
     doc: "A stage of a rollout.",
     fields: &[
         Field::new("size", Shape::Any)
-            .required()
             .format("scalar")
-            .doc("Number or percentage of devices, including earlier stages."),
+            .doc("Required. Number or percentage of devices, including earlier stages."),
         Field::new("gate", Shape::Object(&GATE)).doc("The conditions for starting the stage."),
     ],
 };
@@ -208,12 +210,10 @@ pub(super) const ABORT_RULE: ObjectSchema = ObjectSchema {
         Field::text("failure")
             .doc("`any` (default), `failed`, `rejected`, `timed_out` or `expired`."),
         Field::text("threshold")
-            .required()
             .example("10%")
-            .doc("The percentage of failures that aborts the rollout."),
+            .doc("Required. The percentage of failures that aborts the rollout."),
         Field::new("min_finished", Shape::Integer(1, u32::MAX))
-            .required()
-            .doc("Number of executions that must finish before the rule applies."),
+            .doc("Required. Number of executions that must finish before the rule applies."),
     ],
 };
 

@@ -1,4 +1,4 @@
-/** Types of rollout specs, which the OpenAPI document leaves open, and labels for rollout states. */
+/** The parts of rollout specs that pages read, and labels for rollout states. */
 import type { Schemas } from './api';
 import { humanize, plural } from './format';
 import { term } from './query';

@@ -19,6 +19,9 @@ use crate::problem::{Kind, Problem};
 pub(super) const JSON: &[&str] = &["application/json"];
 /// Content types of a patch. Plain JSON is also read as a merge patch.
 pub(super) const MERGE_PATCH: &[&str] = &["application/merge-patch+json", "application/json"];
+/// A field of the patch schemas that no caller sets. It is null only if the client sends all unset
+/// fields as null, like the `from_dict` methods of OpenAPI Generator.
+pub(super) const UNSET_MARKER: &str = "umbel_unset_marker";
 
 /// Parses a JSON object. Numbers keep their full precision.
 pub(super) fn object(
@@ -28,11 +31,28 @@ pub(super) fn object(
 ) -> Result<JsonObject, Problem> {
     check_type(headers, accepted)?;
     match read(body)? {
-        Json::Object(members) => Ok(members),
+        Json::Object(members) if accepted == MERGE_PATCH && has_unset_marker(&members) => {
+            let detail = "the client sent unset fields as null, which would remove them: send only the fields to change. In a generated Python client, use the constructor or a plain dict instead of `from_dict`";
+            Err(Problem::invalid("#", "invalid", detail))
+        },
+        Json::Object(mut members) => {
+            // The PUT of a shadow shares its schema with the PATCH.
+            if members.get(UNSET_MARKER) == Some(&Json::Null) {
+                members.remove(UNSET_MARKER);
+            }
+            Ok(members)
+        },
         Json::Null | Json::Bool(_) | Json::Number(_) | Json::Text(_) | Json::Array(_) => Err(
             Problem::invalid("#", "type", "the body must be a JSON object"),
         ),
     }
+}
+
+fn has_unset_marker(patch: &JsonObject) -> bool {
+    patch.get(UNSET_MARKER) == Some(&Json::Null)
+        || patch
+            .iter()
+            .any(|(_, value)| value.as_object().is_some_and(has_unset_marker))
 }
 
 /// Extractor for a typed JSON body. It consumes the request's headers.

@@ -230,3 +230,16 @@ async fn openapi_spec_fields_match_validation() {
         assert_eq!(described, known, "{kind}");
     }
 }
+
+#[tokio::test]
+async fn a_patch_that_sends_unset_fields_as_null_changes_nothing() {
+    let api = Api::new().await;
+    let path = "/api/v1/sites/hq";
+    api.send("PUT", path, &[JSON], r#"{"spec":{"address":"Dock 1"}}"#)
+        .await;
+
+    let patch = r#"{"spec":{"address":null,"umbel_unset_marker":null}}"#;
+    let problem = api.send("PATCH", path, &[JSON], patch).await.json();
+    assert_eq!(problem["status"], 400);
+    assert_eq!(api.get(path).await.json()["spec"]["address"], "Dock 1");
+}

@@ -115,7 +115,7 @@ fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
             "{place}"
         );
     }
-    if let Some(default) = hints.get("default").filter(|_| applies) {
+    if let Some(default) = hints.get("x-default").filter(|_| applies) {
         assert_eq!(with(default), "", "{place}");
     }
     // Postgres has only some of the formats.

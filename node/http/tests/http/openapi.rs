@@ -1,4 +1,4 @@
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::Api;
 
@@ -301,6 +301,40 @@ async fn the_schema_names_of_0_2_exist() {
             "{name}"
         );
     }
+}
+
+#[tokio::test]
+async fn no_field_has_a_default_or_is_an_object_without_fields() {
+    let document = document().await;
+    for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
+        for (field, schema) in schema["properties"].as_object().into_iter().flatten() {
+            assert!(schema.get("default").is_none(), "{name} {field}");
+            let has_fields =
+                schema.get("properties").is_some() || schema.get("additionalProperties").is_some();
+            assert!(schema["type"] != "object" || has_fields, "{name} {field}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn patch_fields_are_optional_and_removable() {
+    let document = document().await;
+    let schemas = &document["components"]["schemas"];
+    assert!(schemas["SinkSpecPatch"].get("required").is_none());
+
+    let sink = &schemas["SinkSpecPatch"]["properties"];
+    assert_eq!(sink["type"]["type"], "string");
+    assert_eq!(sink["paused"]["type"], json!(["boolean", "null"]));
+    assert_eq!(
+        sink["out"]["items"]["$ref"],
+        "#/components/schemas/TopicMapping"
+    );
+
+    let tags = &schemas["RegistrationPatch"]["properties"]["tags"];
+    assert_eq!(
+        tags["additionalProperties"]["type"],
+        json!(["string", "null"])
+    );
 }
 
 fn visit(value: &Value, found: &mut impl FnMut(&str)) {

@@ -81,3 +81,13 @@ test('a configuration affects devices when its active version or its target quer
   expect(query({ versions })).toBe('type:meter');
   expect(query({ type: 'pump' })).toBe('(type:meter) OR (type:pump)');
 });
+
+test('a form reads the default from x-default', () => {
+  const { properties } = inline({ properties: { paused: { type: 'boolean', 'x-default': false } } }, {});
+  expect(properties?.paused?.default).toBe(false);
+});
+
+test('a document gets the key/value editor, unless it is a string', () => {
+  const widgets = [undefined, {}, 'name'].map((value) => widgetOf({ 'x-format': 'map' }, value));
+  expect(widgets).toEqual(['map', 'map', 'free']);
+});

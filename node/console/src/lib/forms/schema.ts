@@ -19,6 +19,7 @@ export interface Schema {
   additionalProperties?: Schema | boolean;
   items?: Schema;
   maxItems?: number;
+  'x-default'?: unknown;
   'x-values'?: string[];
   'x-format'?: string;
   'x-secret'?: boolean;
@@ -55,6 +56,7 @@ export function inline(given: Schema, schemas: Record<string, Schema>, depth = 0
   const { properties, items, additionalProperties: values } = schema;
   return {
     ...schema,
+    default: schema['x-default'] ?? schema.default,
     type: [schema.type].flat().find((type) => type !== 'null'),
     items: items && nested(items),
     additionalProperties: typeof values === 'object' ? nested(values) : undefined,
@@ -97,6 +99,7 @@ export function initialSpec(object: Schema): Spec {
 export function widgetOf(schema: Schema, value: unknown): 'scalar' | 'list' | 'map' | 'object' | 'free' {
   const format = formatOf(schema);
   if (format === 'list') return isObject(value) ? 'free' : 'list';
+  if (format === 'map') return value == null || isObject(value) ? 'map' : 'free';
   if (schema.type === 'array') return value == null || Array.isArray(value) ? 'list' : 'free';
   if (schema.type === 'object' && format !== 'scalar') {
     if (value != null && !isObject(value)) return 'free';

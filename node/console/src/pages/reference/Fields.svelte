@@ -12,7 +12,8 @@
 {#if items.length > 0}
   <ul>
     {#each items as { name, schema, isRequired, location }, at (at)}
-      {const { description, default: fallback, example } = $derived(resolve(schema, schemas))}
+      {const { description, example, ...keywords } = $derived(resolve(schema, schemas))}
+      {const fallback = $derived(keywords['x-default'] ?? keywords.default)}
       {const nested = $derived(fields(schema, schemas))}
       <li>
         <p>

@@ -6,6 +6,7 @@ export interface Schema {
   description?: string;
   enum?: unknown[];
   default?: unknown;
+  'x-default'?: unknown;
   example?: unknown;
   properties?: Record<string, Schema>;
   required?: string[];

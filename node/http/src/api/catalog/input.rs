@@ -1,5 +1,7 @@
 //! Reading resources and conditions.
 
+use std::sync::Arc;
+
 use axum::http::HeaderMap;
 use umbel_core::{
     catalog::{Conditions, Kind, RevisionMatch},
@@ -68,7 +70,7 @@ impl Definition {
         match members.remove("spec") {
             Some(Json::Object(spec)) => Ok(Self {
                 name,
-                spec: body::text(spec),
+                spec: body::text(without_unset_fields(kind, spec)),
             }),
             Some(_) | None => Err(wrong(
                 "#/spec",
@@ -76,6 +78,31 @@ impl Definition {
             )),
         }
     }
+}
+
+/// Removes the nulls that a generated client adds to list items when it writes back a response.
+/// The catalog itself ignores nulls only outside of lists.
+fn without_unset_fields(kind: Kind, mut spec: JsonObject) -> JsonObject {
+    let without_nulls = |item: &Json| {
+        let Json::Object(fields) = item else {
+            return item.clone();
+        };
+        let set = fields.iter().filter(|(_, value)| **value != Json::Null);
+        Json::Object(
+            set.map(|(name, value)| (Arc::clone(name), value.clone()))
+                .collect(),
+        )
+    };
+
+    for (list_kind, list) in [(Kind::Profile, "messages"), (Kind::Template, "versions")] {
+        if kind == list_kind
+            && let Some(Json::Array(items)) = spec.get(list)
+        {
+            let items = items.iter().map(without_nulls).collect();
+            spec.insert(list, Json::Array(items));
+        }
+    }
+    spec
 }
 
 fn check_fields(members: &JsonObject) -> Result<(), Problem> {

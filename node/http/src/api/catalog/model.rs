@@ -222,7 +222,7 @@ pub(crate) struct PolicySpec {
     Version: String,
     /// An optional identifier. It has no effect.
     #[schema(required = false)]
-    Id: String,
+    Id: serde_json::Value,
     /// One statement or a list of them.
     #[schema(value_type = Value)]
     Statement: serde_json::Value,
@@ -465,7 +465,7 @@ pub(crate) struct TemplateSpec {
     #[schema(required = false, max_items = 5)]
     versions: Vec<TemplateVersion>,
     /// The number of the next version.
-    #[schema(required = false, minimum = 2)]
+    #[schema(required = false)]
     next_version: u64,
 }
 

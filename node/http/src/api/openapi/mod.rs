@@ -1,5 +1,7 @@
 //! The OpenAPI document. It is built on the first request for it: most nodes never serve it.
 
+mod generators;
+mod patches;
 pub(super) mod problems;
 mod security;
 
@@ -89,6 +91,8 @@ fn openapi() -> Value {
     }
     let schemas = document.pointer_mut("/components/schemas");
     catalog::form_hints::add(schemas.expect("the header has schemas"));
+    generators::adapt(&mut document);
+    patches::add(&mut document);
 
     for (alias, name) in SCHEMA_ALIASES {
         let schema = serde_json::json!({
