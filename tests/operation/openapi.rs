@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use umbel_tests::{Node, schemathesis, sized};
+use umbel_tests::{Node, python, schemathesis, sized};
 
 /// Well-formed and malformed requests for every operation, by an administrator over HTTPS.
 #[test]
@@ -29,4 +29,15 @@ fn every_operation_answers_as_it_is_described() {
         &[&["--header", &bearer], &phases[..], &cases].concat(),
     );
     assert!(found.contains("Tested: "), "{found}");
+}
+
+#[test]
+#[ignore = "system: needs Java, OpenAPI Generator and Node.js"]
+fn generated_clients_create_and_edit_every_kind() {
+    let node = Node::with(&[("UMBEL__API__REQUESTS_PER_MINUTE", "1000000")]);
+    let url = format!("http://{}", node.at.http);
+    let folder = node.folder().to_str().unwrap();
+
+    let output = python("generated/check.py", &[&url, folder]);
+    assert!(output.contains("ok: "), "{output}");
 }
