@@ -36,7 +36,11 @@ pub(super) async fn change_device<T>(
         Ok::<_, EditError>(outcome)
     };
 
-    let event_types = if devices.publishes_events { devices.catalog.read(registry_events::enabled_device_events) } else { 0 };
+    let event_types = if devices.publishes_events {
+        devices.catalog.read(registry_events::enabled_device_events)
+    } else {
+        0
+    };
     let has_policies = devices.catalog.read(Catalog::has_group_policies);
     if event_types == 0 && !has_policies {
         return change.await;

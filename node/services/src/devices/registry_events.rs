@@ -113,7 +113,9 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
         },
         None => {},
     }
-    events.retain(|event| services.devices.publishes_events && catalog.read(|all| all.publishes(event.family)));
+    events.retain(|event| {
+        services.devices.publishes_events && catalog.read(|all| all.publishes(event.family))
+    });
     for event in events {
         let devices = &services.devices;
         publish(devices, event.into_message(devices.clock.shared())).await;
