@@ -4,6 +4,7 @@ pub(crate) mod handover;
 pub(crate) mod receipt;
 
 use std::{
+    collections::BTreeMap,
     io,
     ops::Range,
     path::{Path, PathBuf},
@@ -20,6 +21,7 @@ use tokio::{
 use umbel_core::{
     sinks::{OverflowPolicy, SpoolLimits},
     time::Timestamp,
+    topic::Filter,
 };
 
 use self::receipt::{Flushed, OnReject, Receipt, RecordState};
@@ -51,6 +53,8 @@ pub(crate) struct Queue {
     pub(crate) started_at: Timestamp,
     /// The numbers of the records in the spool.
     pub(crate) spooled: Mutex<Range<u64>>,
+    /// The last filters of each inbound connection of a bridge. They outlive a change of the sink.
+    pub(crate) inbound_filters: Mutex<BTreeMap<usize, Vec<Filter>>>,
     limits: Mutex<SpoolLimits>,
     pending: Mutex<Pending>,
     has_pending: Notify,
@@ -100,6 +104,7 @@ impl Queue {
             dir: dir.to_owned(),
             started_at: host.now(),
             spooled: Mutex::default(),
+            inbound_filters: Mutex::default(),
             host,
             stats,
             limits: Mutex::new(limits),

@@ -46,6 +46,19 @@ pub(super) struct Link {
     pub(super) limits: Option<Box<ConnAckProperties>>,
 }
 
+pub(super) enum ConnectError {
+    /// Some brokers reject a client ID by closing the connection without a CONNACK.
+    Rejected(String),
+    Unreachable(String),
+}
+
+impl From<ConnectError> for String {
+    fn from(error: ConnectError) -> Self {
+        let (ConnectError::Rejected(why) | ConnectError::Unreachable(why)) = error;
+        why
+    }
+}
+
 pub(super) enum Client {
     V311(rumqttc::AsyncClient),
     V5(v5::AsyncClient),
@@ -54,6 +67,8 @@ pub(super) enum Client {
 pub(super) struct Events {
     address: Address,
     source: EventLoop,
+    /// The broker has rejected or closed the connection.
+    is_rejected: bool,
 }
 
 enum EventLoop {
@@ -72,15 +87,25 @@ pub(super) enum Event {
 }
 
 impl Options<'_> {
-    pub(super) async fn connect(self) -> Result<Link, String> {
+    pub(super) async fn connect(self) -> Result<Link, ConnectError> {
         let (client, source) = match self.target.version {
             MqttVersion::V311 => self.client_v311(),
             MqttVersion::V5 => self.client_v5(),
         };
         let address = self.target.address.clone();
-        let mut events = Events { address, source };
-        let Event::Connected(limits) = events.poll().await? else {
-            return Err(format!("{} did not answer with CONNACK", events.address));
+        let mut events = Events {
+            address,
+            source,
+            is_rejected: false,
+        };
+        let limits = match events.poll().await {
+            Ok(Event::Connected(limits)) => limits,
+            Ok(_) => {
+                let why = format!("{} did not answer with CONNACK", events.address);
+                return Err(ConnectError::Rejected(why));
+            },
+            Err(why) if events.is_rejected => return Err(ConnectError::Rejected(why)),
+            Err(why) => return Err(ConnectError::Unreachable(why)),
         };
         Ok(Link {
             client,
@@ -242,22 +267,33 @@ impl Events {
             EventLoop::V311(events) => match Box::pin(events.poll()).await {
                 Ok(event) => Ok(Event::from_v311(event)),
                 Err(rumqttc::ConnectionError::ConnectionRefused(code)) => {
+                    self.is_rejected = true;
                     Err(format!("{address} refuses the connection: {code:?}"))
                 },
-                Err(error) => Err(format!("no connection to {address}: {error}")),
+                Err(error) => {
+                    self.is_rejected = matches!(error, rumqttc::ConnectionError::MqttState(_));
+                    Err(format!("no connection to {address}: {error}"))
+                },
             },
             EventLoop::V5(events) => match Box::pin(events.poll()).await {
                 Ok(event) => Ok(Event::from_v5(event)),
                 Err(v5::ConnectionError::ConnectionRefused(code)) => {
+                    self.is_rejected = true;
                     Err(format!("{address} refuses the connection: {code:?}"))
                 },
                 Err(v5::ConnectionError::MqttState(
                     error
                     @ (v5::StateError::Deserialization(_) | v5::StateError::ConnectionAborted),
-                )) => Err(format!(
-                    "{address} ended the connection, or does not speak MQTT 5 and needs `mqtt_version: 3.1.1`: {error}"
-                )),
-                Err(error) => Err(format!("no connection to {address}: {error}")),
+                )) => {
+                    self.is_rejected = true;
+                    Err(format!(
+                        "{address} ended the connection, or does not speak MQTT 5 and needs `mqtt_version: 3.1.1`: {error}"
+                    ))
+                },
+                Err(error) => {
+                    self.is_rejected = matches!(error, v5::ConnectionError::MqttState(_));
+                    Err(format!("no connection to {address}: {error}"))
+                },
             },
         }
     }

@@ -9,7 +9,7 @@ use std::{
     pin::pin,
     sync::{
         OnceLock,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -21,7 +21,7 @@ use rumqttc::v5::mqttbytes::{
     v5::{Publish, SubscribeReasonCode},
 };
 use tokio::{
-    sync::{Mutex, mpsc},
+    sync::{Mutex, mpsc, watch},
     time::sleep,
 };
 use umbel_core::{
@@ -33,7 +33,7 @@ use umbel_core::{
 
 use super::{
     PUBLISHER_PREFIX, VIA,
-    client::{Client, Event, Events, Options, PACKET_BYTES_MAX},
+    client::{Client, ConnectError, Event, Events, Options, PACKET_BYTES_MAX},
     client_id, truncate_name,
 };
 use crate::{
@@ -97,6 +97,7 @@ struct Session<'a> {
     unconfirmed: &'a AtomicUsize,
     /// The filters of all connections that the broker rejected.
     rejected: &'a parking_lot::Mutex<Vec<Filter>>,
+    first: &'a FirstConnection,
     publisher: Option<ClientId>,
     client: Client,
     /// The mutexes are FIFO, which preserves the order within a lane.
@@ -105,7 +106,49 @@ struct Session<'a> {
     failure: OnceLock<String>,
 }
 
+/// Detects a broker that assigns the client ID, so that a further connection replaces the first.
+struct FirstConnection {
+    is_confirmed: watch::Sender<bool>,
+    has_siblings: AtomicBool,
+    is_evicted: AtomicBool,
+}
+
 async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
+    let first = FirstConnection {
+        is_confirmed: watch::channel(false).0,
+        has_siblings: AtomicBool::new(false),
+        is_evicted: AtomicBool::new(false),
+    };
+    let Err(why) = Box::pin(run_connections(name, queue, &first)).await;
+    if !first.is_evicted.load(Ordering::Relaxed) {
+        return Err(why);
+    }
+    report_shared_connection(queue, &why);
+    Box::pin(run_connections(name, queue, &first)).await
+}
+
+fn report_shared_connection(queue: &Queue, why: &str) {
+    queue.stats.record_error(&format!(
+        "overlapping `in` filters share a connection, which can cause duplicates: {why}"
+    ));
+}
+
+/// Returns the filters of each connection. An empty group drains a session that earlier filters needed.
+fn plan_connections(target: &Bridge, queue: &Queue, first: &FirstConnection) -> Vec<Vec<Filter>> {
+    let mut groups = subscription_groups(&target.inbound);
+    if first.is_evicted.load(Ordering::Relaxed) {
+        return vec![groups.concat()];
+    }
+    let known = queue.inbound_filters.lock().len();
+    groups.resize(groups.len().max(known), Vec::new());
+    groups
+}
+
+async fn run_connections(
+    name: &Name,
+    queue: &Queue,
+    first: &FirstConnection,
+) -> Result<Infallible, String> {
     let DecryptedSink { sink, cluster } = queue.host.open(name.clone()).await?;
     let Target::Mqtt(target) = sink.target else {
         return Err("the sink is no longer a bridge".to_owned());
@@ -122,29 +165,29 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
         Box::pin(options.connect())
     };
 
-    let mut groups = subscription_groups(&target.inbound);
-    let first = connect("in".to_owned()).await?;
-    let mut links = vec![first];
+    if target.inbound.is_empty() {
+        return Err("the bridge no longer has `in`".to_owned());
+    }
+    let mut groups = plan_connections(&target, queue, first);
+    let link = connect("in".to_owned()).await?;
+    let mut links = vec![link];
     while links.len() < groups.len() {
         let role = format!("in-{}", links.len() + 1);
         match connect(role).await {
             Ok(link) => links.push(link),
+            Err(ConnectError::Unreachable(why)) => return Err(why),
             // The broker may allow only one client ID. Duplicates are better than no messages.
-            Err(why) => {
-                queue.stats.record_error(&format!(
-                    "overlapping `in` filters share a connection, which can cause duplicates: {why}"
-                ));
+            Err(ConnectError::Rejected(why)) => {
+                report_shared_connection(queue, &why);
                 let shared = groups.split_off(links.len() - 1).concat();
                 groups.push(shared);
             },
         }
     }
-    if groups.is_empty() {
-        return Err("the bridge no longer has `in`".to_owned());
-    }
+    first.has_siblings.store(links.len() > 1, Ordering::Relaxed);
 
     queue.stats.set_receiving(Some(true));
-    let unconfirmed = AtomicUsize::new(links.len());
+    let unconfirmed = AtomicUsize::new(groups.iter().filter(|group| !group.is_empty()).count());
     let rejected = parking_lot::Mutex::default();
     let mut sessions = Vec::new();
     for (index, (link, filters)) in links.into_iter().zip(&groups).enumerate() {
@@ -156,6 +199,7 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
             earlier: groups.split_at(index).0,
             unconfirmed: &unconfirmed,
             rejected: &rejected,
+            first,
             publisher: ClientId::parse(&format!("{PUBLISHER_PREFIX}{}", truncate_name(name))).ok(),
             client: link.client,
             lanes: (0..LANES).map(|_| Mutex::default()).collect(),
@@ -167,15 +211,45 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
 }
 
 impl Session<'_> {
-    async fn run(self, events: Events) -> Result<Infallible, String> {
-        for mapping in &self.target.inbound {
+    fn update_subscriptions(&self) -> Result<(), String> {
+        let index = self.earlier.len();
+        let previous = self
+            .queue
+            .inbound_filters
+            .lock()
+            .get(&index)
+            .cloned()
+            .unwrap_or_default();
+        let configured = self.target.inbound.iter().map(|mapping| &mapping.filter);
+        for filter in configured.chain(&previous) {
             // The persistent session may still have it.
-            if !self.filters.contains(&mapping.filter) {
-                self.client.unsubscribe(mapping.filter.as_str())?;
+            if !self.filters.contains(filter) {
+                self.client.unsubscribe(filter.as_str())?;
             }
         }
+        if self.filters.is_empty() {
+            return Ok(());
+        }
+
+        self.queue
+            .inbound_filters
+            .lock()
+            .insert(index, self.filters.to_vec());
         self.client
-            .subscribe(self.filters.iter().map(Filter::as_str))?;
+            .subscribe(self.filters.iter().map(Filter::as_str))
+    }
+
+    async fn run(self, events: Events) -> Result<Infallible, String> {
+        // Until the first SUBACK, this connection may have taken over the first one's session.
+        if !self.earlier.is_empty() {
+            let mut confirmed = self.first.is_confirmed.subscribe();
+            confirmed
+                .wait_for(|is_confirmed| *is_confirmed)
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string())?;
+        }
+        self.update_subscriptions()?;
 
         // Use two loops, so that a completed publish does not cancel the event loop in the middle of a
         // packet.
@@ -192,7 +266,12 @@ impl Session<'_> {
         arrived: mpsc::Sender<Publish>,
     ) -> Result<Infallible, String> {
         loop {
-            let event = events.poll().await?;
+            let event = events.poll().await.inspect_err(|_| {
+                let first = self.first;
+                if first.has_siblings.load(Ordering::Relaxed) && !*first.is_confirmed.borrow() {
+                    first.is_evicted.store(true, Ordering::Relaxed);
+                }
+            })?;
             if let Event::Received(mut packet) = event {
                 self.discard_if_too_large(&mut packet);
                 arrived
@@ -200,6 +279,7 @@ impl Session<'_> {
                     .await
                     .map_err(|error| error.to_string())?;
             } else if let Event::Subscribed(codes) = event {
+                self.first.is_confirmed.send_replace(true);
                 self.subscribed(&codes);
             }
         }
@@ -260,11 +340,14 @@ impl Session<'_> {
 
     /// Publishes a message, and returns the packet once it can be acknowledged.
     async fn publish(&self, packet: Publish) -> Result<Publish, String> {
-        if packet.topic.is_empty() || self.is_duplicate(&packet) {
+        if packet.topic.is_empty() {
             return Ok(packet);
         }
         let stats = &self.queue.stats;
-        let Some(message) = self.message(&packet) else {
+        let Some(message) = self
+            .message(&packet)
+            .filter(|_| !self.is_duplicate(&packet))
+        else {
             stats.skipped(1);
             return Ok(packet);
         };
@@ -339,129 +422,4 @@ impl Session<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use futures_util::future::{BoxFuture, ready};
-    use tokio::{
-        io::{AsyncReadExt as _, AsyncWriteExt as _},
-        net::{TcpListener, TcpStream},
-    };
-    use umbel_core::{
-        ids::NodeId,
-        sinks::{Address, MqttVersion, OverflowPolicy, Sink, SpoolLimits},
-        time::Timestamp,
-        topic::Limits,
-    };
-
-    use super::*;
-    use crate::{
-        host::{DiskHeadroom, Host},
-        stats::Stats,
-    };
-
-    const SPOOL: SpoolLimits = SpoolLimits {
-        bytes_max: 1 << 20,
-        when_full: OverflowPolicy::DropNewest,
-    };
-
-    /// A node with a bridge to this port.
-    struct Node(u16);
-
-    impl Host for Node {
-        fn node(&self) -> NodeId {
-            NodeId(1)
-        }
-
-        fn now(&self) -> Timestamp {
-            Timestamp::default()
-        }
-
-        fn disk_headroom(&self) -> DiskHeadroom {
-            DiskHeadroom::Plenty
-        }
-
-        fn open(&self, _sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
-            let bridge = Bridge {
-                address: Address {
-                    host: "127.0.0.1".to_owned(),
-                    port: self.0,
-                },
-                version: MqttVersion::V5,
-                client_id: None,
-                username: None,
-                password: None,
-                outbound: Vec::new(),
-                inbound: vec![Mapping {
-                    filter: Filter::parse("t", &Limits::default()).unwrap(),
-                    strip: String::new(),
-                    prefix: String::new(),
-                }],
-            };
-            let sink = Sink {
-                streams: Vec::new(),
-                topics: Vec::new(),
-                is_paused: false,
-                spool: SPOOL,
-                target: Target::Mqtt(bridge),
-                tls: None,
-            };
-            let cluster = "test".to_owned();
-            Box::pin(ready(Ok(DecryptedSink { sink, cluster })))
-        }
-
-        fn runs_inbound_bridges(&self) -> bool {
-            true
-        }
-
-        fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>> {
-            Box::pin(ready(Ok(())))
-        }
-    }
-
-    /// The type and body of the next packet. The bridge sends none of 128 bytes or more here.
-    async fn next_packet(socket: &mut TcpStream) -> (u8, Vec<u8>) {
-        let kind = socket.read_u8().await.unwrap() >> 4;
-        let mut body = vec![0; socket.read_u8().await.unwrap().into()];
-        socket.read_exact(&mut body).await.unwrap();
-        (kind, body)
-    }
-
-    /// Ignores Receive Maximum, as Mosquitto 2.0.11 does, and expects one PUBACK for each message, in order.
-    async fn send_backlog(listener: TcpListener, count: u16) {
-        const CONNACK: [u8; 5] = [0x20, 3, 0, 0, 0];
-        const PUBACK: u8 = 4;
-        let (mut socket, _) = listener.accept().await.unwrap();
-        next_packet(&mut socket).await;
-        let mut packets = CONNACK.to_vec();
-        for id in 1..=count {
-            let [high, low] = id.to_be_bytes();
-            packets.extend([0x32, 7, 0, 1, b't', high, low, 0, b'x']);
-        }
-        socket.write_all(&packets).await.unwrap();
-        let mut acknowledged = 0_u16;
-        while acknowledged < count {
-            if let (PUBACK, body) = next_packet(&mut socket).await {
-                acknowledged += 1;
-                assert!(body.starts_with(&acknowledged.to_be_bytes()));
-            }
-        }
-    }
-
-    #[tokio::test]
-    async fn a_backlog_beyond_receive_maximum_arrives_once_over_one_connection() {
-        const BACKLOG: u16 = 4000;
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let host: Arc<dyn Host> = Arc::new(Node(listener.local_addr().unwrap().port()));
-        let name: Name = "hub".parse().unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let stats = Stats::new(&name, Arc::clone(&host));
-        let queue = Queue::new(folder.path(), host, stats, SPOOL);
-        tokio::select! {
-            Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
-            () = send_backlog(listener, BACKLOG) => {},
-        }
-        assert_eq!(queue.stats.status().received, u64::from(BACKLOG));
-        assert_eq!(queue.stats.is_receiving(), Some(true));
-    }
-}
+mod tests;

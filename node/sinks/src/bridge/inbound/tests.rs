@@ -1,0 +1,202 @@
+//! The inbound direction against a scripted broker.
+
+use std::{path::Path, sync::Arc};
+
+use futures_util::future::{BoxFuture, ready};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+};
+use umbel_core::{
+    ids::NodeId,
+    sinks::{Address, MqttVersion, OverflowPolicy, Sink, SpoolLimits},
+    time::Timestamp,
+    topic::Limits,
+};
+
+use super::*;
+use crate::{
+    host::{DiskHeadroom, Host},
+    stats::Stats,
+};
+
+const SPOOL: SpoolLimits = SpoolLimits {
+    bytes_max: 1 << 20,
+    when_full: OverflowPolicy::DropNewest,
+};
+
+/// A node with a bridge to this port.
+struct Node {
+    port: u16,
+    filters: &'static [&'static str],
+}
+
+impl Host for Node {
+    fn node(&self) -> NodeId {
+        NodeId(1)
+    }
+
+    fn now(&self) -> Timestamp {
+        Timestamp::default()
+    }
+
+    fn disk_headroom(&self) -> DiskHeadroom {
+        DiskHeadroom::Plenty
+    }
+
+    fn open(&self, _sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
+        let bridge = Bridge {
+            address: Address {
+                host: "127.0.0.1".to_owned(),
+                port: self.port,
+            },
+            version: MqttVersion::V5,
+            client_id: None,
+            username: None,
+            password: None,
+            outbound: Vec::new(),
+            inbound: self
+                .filters
+                .iter()
+                .map(|filter| Mapping {
+                    filter: Filter::parse(filter, &Limits::default()).unwrap(),
+                    strip: String::new(),
+                    prefix: String::new(),
+                })
+                .collect(),
+        };
+        let sink = Sink {
+            streams: Vec::new(),
+            topics: Vec::new(),
+            is_paused: false,
+            spool: SPOOL,
+            target: Target::Mqtt(bridge),
+            tls: None,
+        };
+        let cluster = "test".to_owned();
+        Box::pin(ready(Ok(DecryptedSink { sink, cluster })))
+    }
+
+    fn runs_inbound_bridges(&self) -> bool {
+        true
+    }
+
+    fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>> {
+        Box::pin(ready(Ok(())))
+    }
+}
+
+/// The type and body of the next packet. The bridge sends none of 128 bytes or more here.
+async fn next_packet(socket: &mut TcpStream) -> (u8, Vec<u8>) {
+    let kind = socket.read_u8().await.unwrap() >> 4;
+    let mut body = vec![0; socket.read_u8().await.unwrap().into()];
+    socket.read_exact(&mut body).await.unwrap();
+    (kind, body)
+}
+
+/// Ignores Receive Maximum, as Mosquitto 2.0.11 does, and expects one PUBACK for each message, in order.
+async fn send_backlog(listener: TcpListener, count: u16) {
+    const CONNACK: [u8; 5] = [0x20, 3, 0, 0, 0];
+    const PUBACK: u8 = 4;
+    let (mut socket, _) = listener.accept().await.unwrap();
+    next_packet(&mut socket).await;
+    let mut packets = CONNACK.to_vec();
+    for id in 1..=count {
+        let [high, low] = id.to_be_bytes();
+        packets.extend([0x32, 7, 0, 1, b't', high, low, 0, b'x']);
+    }
+    socket.write_all(&packets).await.unwrap();
+    let mut acknowledged = 0_u16;
+    while acknowledged < count {
+        if let (PUBACK, body) = next_packet(&mut socket).await {
+            acknowledged += 1;
+            assert!(body.starts_with(&acknowledged.to_be_bytes()));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_backlog_beyond_receive_maximum_arrives_once_over_one_connection() {
+    const BACKLOG: u16 = 4000;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let name: Name = "hub".parse().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let queue = open_queue(&name, &listener, folder.path(), &["t"]);
+    tokio::select! {
+        Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+        () = send_backlog(listener, BACKLOG) => {},
+    }
+    assert_eq!(queue.stats.status().received, u64::from(BACKLOG));
+    assert_eq!(queue.stats.is_receiving(), Some(true));
+}
+
+fn open_queue(
+    name: &Name,
+    listener: &TcpListener,
+    folder: &Path,
+    filters: &'static [&'static str],
+) -> Queue {
+    let port = listener.local_addr().unwrap().port();
+    let host: Arc<dyn Host> = Arc::new(Node { port, filters });
+    let stats = Stats::new(name, Arc::clone(&host));
+    Queue::new(folder, host, stats, SPOOL)
+}
+
+async fn accept(listener: &TcpListener) -> TcpStream {
+    let (mut socket, _) = listener.accept().await.unwrap();
+    next_packet(&mut socket).await;
+    socket.write_all(&[0x20, 3, 0, 0, 0]).await.unwrap();
+    socket
+}
+
+#[tokio::test]
+async fn filters_share_a_connection_if_the_second_one_evicts_the_first() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let name: Name = "hub".parse().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let queue = open_queue(&name, &listener, folder.path(), &["a/+", "+/b"]);
+    let broker = async {
+        let first = accept(&listener).await;
+        let _second = accept(&listener).await;
+        drop(first);
+        let (_, subscribe) = next_packet(&mut accept(&listener).await).await;
+        let filters = String::from_utf8_lossy(&subscribe);
+        assert!(filters.contains("a/+") && filters.contains("+/b"));
+    };
+    tokio::select! {
+        Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+        () = broker => {},
+    }
+}
+
+#[tokio::test]
+async fn the_session_of_a_removed_filter_is_drained() {
+    const PUBACK: u8 = 4;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let name: Name = "hub".parse().unwrap();
+    let folder = tempfile::tempdir().unwrap();
+    let queue = open_queue(&name, &listener, folder.path(), &["t"]);
+    queue
+        .inbound_filters
+        .lock()
+        .extend([(0, Vec::new()), (1, Vec::new())]);
+    let broker = async {
+        let mut first = accept(&listener).await;
+        let mut second = accept(&listener).await;
+        let (_, subscribe) = next_packet(&mut first).await;
+        first
+            .write_all(&[0x90, 4, subscribe[0], subscribe[1], 0, 1])
+            .await
+            .unwrap();
+        second
+            .write_all(&[0x32, 7, 0, 1, b't', 0, 1, 0, b'x'])
+            .await
+            .unwrap();
+        while next_packet(&mut second).await.0 != PUBACK {}
+    };
+    tokio::select! {
+        Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+        () = broker => {},
+    }
+    assert_eq!(queue.stats.status().received, 1);
+}
