@@ -250,7 +250,7 @@ fn a_will_posts_its_connection_and_shadow_as_a_plain_body() {
         "sinks/hook",
         &json!({"type": "webhook", "url": receiver.url("/gone"), "format": "plain"}),
     );
-    let sql = "SELECT get_thing_shadow(clientid(), 'role').state.reported.room, isUndefined(principal()) AS unknown, sourceip() AS address FROM 'gone'";
+    let sql = "SELECT get_thing_shadow(clientid(), '').state.reported.room, isUndefined(principal()) AS unknown, sourceip() AS address FROM 'gone'";
     let rule = json!({"sql": sql, "actions": [{"type": "sink", "sink": "hook"}]});
     put(&node, "rules/gone", &rule);
 

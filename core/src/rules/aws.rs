@@ -180,7 +180,11 @@ fn find_sink<'s>(
             let [_, _, _, region, _, _, function, ..] = *parts.as_slice() else {
                 return Err("`functionArn` must be the ARN of a function".to_owned());
             };
-            named(sinks, function).map_or_else(|| aws_sink(kind, resource, Some(region), sinks), Ok)
+            // `from_spec` writes this account for an action that names a sink.
+            let is_placeholder = resource.contains(":us-east-1:000000000000:");
+            named(sinks, function)
+                .filter(|(_, spec)| spec["type"] != kind || is_placeholder)
+                .map_or_else(|| aws_sink(kind, resource, Some(region), sinks), Ok)
         },
         _ if !resource.contains("://") => Err(format!(
             "`queueUrl` of the action `{kind}` must be the URL of a queue"
@@ -319,6 +323,8 @@ mod tests {
             ("eu-west-1", "b:live", Some("all")),
             ("eu-west-1", "b", Some("one")),
             ("eu-west-1", "c", Some("c")),
+            ("eu-west-1", "one:staging", Some("all")),
+            ("us-east-1", "one", None),
             ("us-east-1", "b", None),
         ] {
             let arn = format!("arn:aws:lambda:{region}:1:function:{function}");

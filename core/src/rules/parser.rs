@@ -398,6 +398,15 @@ impl<'a> Parser<'a> {
                 "get_thing_shadow() takes (thing), (thing, role) or (thing, shadow, role)",
             ));
         }
+        if let [_, Expression::Text(role)] = arguments.as_slice()
+            && !role.is_empty()
+            && !role.starts_with("arn:")
+        {
+            let why = format!(
+                "`{role}` is not the ARN of a role: for a named shadow, write get_thing_shadow(thing, '{role}', '')"
+            );
+            return Err(self.error(at, &why));
+        }
         // The last argument is an IAM role, which has no meaning here.
         if arguments.len() > 1 {
             arguments.pop();

@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_missing_shadow_is_undefined() {
-        let both = "[id, get_thing_shadow(topic(2), 'role'), get_thing_shadow(topic(2), 'a', 'role').name]";
+        let both = "[id, get_thing_shadow(topic(2), 'arn:r'), get_thing_shadow(topic(2), 'a', 'role').name]";
         assert_eq!(
             run(both, &Publisher::default()).unwrap(),
             r#"["other","a"]"#
@@ -158,5 +158,11 @@ mod tests {
             Publisher::TRUSTED,
         );
         assert!(result.unwrap_err().contains("16 shadows"));
+    }
+
+    #[test]
+    fn a_shadow_name_in_place_of_the_role_is_rejected() {
+        let result = run("get_thing_shadow('a', 'config')", Publisher::TRUSTED);
+        assert!(result.unwrap_err().contains("named shadow"));
     }
 }
