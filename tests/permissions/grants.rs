@@ -72,6 +72,7 @@ fn a_policy_per_device_applies_without_entering_the_catalog() {
     let deny = policy("Deny", "*");
 
     assert_eq!(change(&hq, "PUT", "inline-policies/a", &allow), 403);
+    assert_eq!(change(&hq, "PUT", "inline-policies/a", &deny), 403);
     for (document, can_read) in [(&allow, true), (&deny, false)] {
         assert_eq!(change(&admin, "PUT", "inline-policies/a", document), 200);
         assert_eq!(fleet.can_read_shadow(&certificate, "plant-door"), can_read);

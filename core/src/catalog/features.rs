@@ -1,9 +1,11 @@
 //! Parts of specs that release 0.2 cannot read. A node of that release would ignore the whole resource.
 
+use serde_json::{Value, json};
+
 use super::{Change, Verb};
 use crate::{
     cluster::Release,
-    policy::{PolicyOperation, SUBJECT_VARIABLE},
+    policy::{Policy, PolicyOperation, SUBJECT_VARIABLE},
     resource::{ChangeError, HOLD_SETTING, Kind},
 };
 
@@ -23,15 +25,39 @@ const SINCE_0_3: [(Option<Kind>, &str); 12] = [
     (Some(Kind::Rollout), "${umbel:artifact"),
 ];
 
+const SHARED_FILTER: &str = "topicfilter/$share/";
+
+/// Whether release 0.3 rejects an embedded policy. There, a shared filter matches nothing, like a shared topic.
+fn depends_on_shared_filter(value: &Value) -> bool {
+    if let Some(statements) = value.get("Statement") {
+        let text = json!({"Version": "2012-10-17", "Statement": statements}).to_string();
+        return text.contains(SHARED_FILTER)
+            && Policy::parse(&text.replace(SHARED_FILTER, "topic/$share/")).is_err();
+    }
+    match value {
+        Value::Object(fields) => fields.values().any(depends_on_shared_filter),
+        Value::Array(items) => items.iter().any(depends_on_shared_filter),
+        Value::String(text) => {
+            text.contains(SHARED_FILTER)
+                && serde_json::from_str::<Value>(text)
+                    .ok()
+                    .as_ref()
+                    .is_none_or(depends_on_shared_filter)
+        },
+        Value::Null | Value::Bool(_) | Value::Number(_) => false,
+    }
+}
+
 /// Returns a part of a spec that release 0.3 cannot read.
 fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
     // Release 0.3 would ignore such a policy, including its `Deny` statements.
     if spec.contains(SUBJECT_VARIABLE) {
         Some(SUBJECT_VARIABLE)
     } else if matches!(kind, Kind::Policy | Kind::Template | Kind::Authority) {
-        ["NotResource", "topicfilter/$share/"]
-            .into_iter()
-            .find(|word| spec.contains(word))
+        if spec.contains("NotResource") {
+            return Some("NotResource");
+        }
+        depends_on_shared_filter(&spec.into()).then_some(SHARED_FILTER)
     } else if kind == Kind::Type {
         crate::json::members(spec)
             .ok()?
@@ -276,5 +302,18 @@ mod tests {
             let change = change(kind, Verb::Replace(spec.to_owned()));
             assert!(change.check_release(Release::V0_2).is_ok(), "{spec}");
         }
+    }
+
+    #[test]
+    fn a_shared_filter_beside_another_one_is_accepted_during_an_upgrade() {
+        let resources = ["topicfilter/$share/g/a", "topicfilter/a"];
+        let statement =
+            json!({"Effect": "Allow", "Action": "iot:Subscribe", "Resource": resources});
+        let verb = Verb::Merge(json!({"Statement": [statement]}).to_string());
+        assert!(
+            change(Kind::Policy, verb)
+                .check_release(Release::V0_3)
+                .is_ok()
+        );
     }
 }

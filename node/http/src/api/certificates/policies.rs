@@ -7,7 +7,12 @@ use axum::{
 };
 use serde::Deserialize;
 use serde_json::Value;
-use umbel_core::{ids::Name, policy::check_inline_policy};
+use umbel_core::{
+    access::{AccessScope, Area, Verb},
+    catalog::Kind,
+    ids::Name,
+    policy::check_inline_policy,
+};
 use umbel_services::{
     access::{Grantor, Principal, Scope},
     certificates::{
@@ -25,7 +30,7 @@ use crate::{
         openapi::problems::{ChangeErrors, WriteErrors},
     },
     audit::{AuditedDevice, policy_change},
-    problem::Problem,
+    problem::{self, Problem},
 };
 
 /// The path of a policy attachment.
@@ -68,7 +73,7 @@ pub(crate) async fn attach(
 /// Attach or replace an inline policy.
 ///
 /// The body is the policy document. Umbel stores it with the certificate instead of in the catalog, so every device can have its
-/// own. It also applies to open connections. Detaching the policy deletes it.
+/// own. It also applies to open connections. Detaching the policy deletes it. The caller also needs the permission to write policies.
 #[umbel_macros::route(
     put,
     path = "/api/v1/certificates/{id}/inline-policies/{policy}",
@@ -90,6 +95,14 @@ pub(crate) async fn put_inline(
     let services = &context.services;
     let document = document.to_string();
     let known = find_in_scope(&context, &scope, &CertificatePath { id }).await?;
+    if caller
+        .rights
+        .scope(Area::Catalog(Kind::Policy), Verb::Write)
+        != AccessScope::Everything
+    {
+        let detail = "an inline policy needs the permission to write policies";
+        return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
+    }
     Grantor::new(services, &caller.rights).check_inline_attachment(&known, &policy, &document)?;
     check_inline_policy(&policy, &document)
         .map_err(|error| Problem::invalid("#", "invalid", error.to_string()))?;
