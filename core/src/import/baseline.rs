@@ -80,13 +80,16 @@ impl Baseline {
             self.hashes.clear();
         }
 
-        let is_equal = self.hashes.len() == wanted.len()
-            && wanted.keys().all(|name| self.matches(wanted, name));
         let has_room = self.is_from(source) || self.sources.len() < SOURCES_MAX;
-        let can_share = exists && is_equal && has_room;
+        let can_share = exists && self.matches_all(wanted) && has_room;
         if let Some(other) = self.sources.iter().find(|known| !known.is_same(source))
             && !can_share
         {
+            if self.is_from(source) {
+                return Err(Failure::Skipped(format!(
+                    "it has changed, and {other} shares it: change it for both with --overwrite, or rename one of them"
+                )));
+            }
             return Err(Failure::NameTaken(format!(
                 "{other} has a different one with this name: rename one of them, or replace it with --overwrite"
             )));
@@ -95,6 +98,22 @@ impl Baseline {
             self.sources.push(source.clone());
         }
         Ok(())
+    }
+
+    /// Makes a source win the next merge. The other sources remain origins of the item.
+    pub fn overwrite(&mut self, source: &SourceId, local: Option<&Fields>) {
+        self.hashes.clear();
+        if let Some(local) = local {
+            self.set_all(local);
+        }
+        if !self.is_from(source) {
+            self.sources.truncate(SOURCES_MAX - 1);
+            self.sources.push(source.clone());
+        }
+    }
+
+    pub fn matches_all(&self, fields: &Fields) -> bool {
+        self.hashes.len() == fields.len() && fields.keys().all(|name| self.matches(fields, name))
     }
 
     /// Whether a field is as it was at the last import.
@@ -221,5 +240,23 @@ mod tests {
         let baseline: Baseline = serde_json::from_str(text).unwrap();
         assert!(baseline.is_from(&source(Some("1"), "east")));
         assert!(baseline.matches(&fields("a="), "a"));
+    }
+
+    #[test]
+    fn a_shared_item_changes_only_by_an_overwrite_and_stays_shared() {
+        let [east, west] = ["east", "west"].map(|region| source(Some("1"), region));
+        let [old, new] = ["a=1", "a=2"].map(fields);
+        let mut baseline = Baseline::default();
+        baseline.overwrite(&east, Some(&old));
+        baseline.claim(&west, &old, true).unwrap();
+        assert!(matches!(
+            baseline.claim(&east, &new, true),
+            Err(Failure::Skipped(_))
+        ));
+
+        baseline.overwrite(&east, Some(&old));
+        assert_eq!(baseline.merge(&old, &new).fields, new);
+        assert!(baseline.is_from(&west));
+        baseline.claim(&west, &new, true).unwrap();
     }
 }

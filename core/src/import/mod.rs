@@ -116,11 +116,17 @@ pub enum Action {
     /// Reports the item as obsolete if it came from this source.
     CheckOrigin,
     Delete,
+    /// Deletes a catalog policy whose certificates now have inline copies.
+    DeleteInlined,
+    /// Tests a sink, with the function or queue of a rule's action.
+    CheckSink {
+        resource: Option<String>,
+    },
     /// Checks that the listeners accept imported certificates, and this many devices.
     CheckListeners {
         devices: usize,
     },
-    /// Fails unless every node supports inline policies.
+    /// Fails unless every node runs release 0.4.
     CheckRelease,
 }
 

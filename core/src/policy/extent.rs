@@ -64,7 +64,7 @@ impl Policy {
     }
 
     /// Lists the topic patterns in which the policy lets a device receive under its own name. `{device}` stands for that name.
-    pub(crate) fn downlink_topics(&self) -> Vec<String> {
+    pub fn downlink_topics(&self) -> Vec<String> {
         let variable = format!("${{{THING_NAME}}}");
         let receiving = self
             .statements()

@@ -18,12 +18,15 @@ pub struct ImportedPolicy {
     pub policy: Policy,
     /// One for each removed part, with its location in the original document.
     pub warnings: Vec<String>,
+    /// Removed parts that could have an effect.
+    pub problems: Vec<String>,
 }
 
 /// Removes the parts of an AWS policy that have no effect. Fails if an unsupported part could have one.
 pub fn import(text: &str) -> Result<ImportedPolicy, PolicyError> {
     let mut document = Value::from(read(text)?);
     let mut warnings = Vec::new();
+    let mut problems = Vec::new();
 
     // The earlier version, which is the default, only lacks variables.
     if let Some(fields) = document.as_object_mut()
@@ -39,13 +42,18 @@ pub fn import(text: &str) -> Result<ImportedPolicy, PolicyError> {
         let mut kept = Vec::new();
         for (index, mut statement) in entries(statements).into_iter().enumerate() {
             let place = PolicyLocation::Statement(index + 1);
-            if remove_domain_condition(&mut statement, place, &mut warnings)
+            let findings = if only_allows_connect(&statement) {
+                &mut warnings
+            } else {
+                &mut problems
+            };
+            if remove_domain_condition(&mut statement, place, findings)
                 && remove_ineffective(&mut statement, place, &mut warnings)?
             {
                 kept.push(statement);
             }
         }
-        if !warnings.is_empty() {
+        if !warnings.is_empty() || !problems.is_empty() {
             *statements = kept.into();
         }
     }
@@ -56,7 +64,42 @@ pub fn import(text: &str) -> Result<ImportedPolicy, PolicyError> {
         document,
         policy,
         warnings,
+        problems,
     })
+}
+
+/// Removes the `Allow` entries that match nothing. Returns `None` unless the result is valid and allows something.
+pub(crate) fn without_ineffective_allows(text: &str) -> Option<String> {
+    let mut document = Value::from(read(text).ok()?);
+    let statements = document.get_mut("Statement")?;
+    let mut kept = Vec::new();
+    for (index, mut statement) in entries(statements).into_iter().enumerate() {
+        let place = PolicyLocation::Statement(index + 1);
+        let restricts = !is_allow(&statement) || statement.get("NotResource").is_some();
+        if restricts || remove_ineffective(&mut statement, place, &mut Vec::new()).ok()? {
+            kept.push(statement);
+        }
+    }
+
+    let allows = kept.iter().any(is_allow);
+    *statements = kept.into();
+    let document = document.to_string();
+    (allows && Policy::parse(&document).is_ok()).then_some(document)
+}
+
+fn is_allow(statement: &Value) -> bool {
+    statement
+        .get("Effect")
+        .is_some_and(|effect| effect == "Allow")
+}
+
+fn only_allows_connect(statement: &Value) -> bool {
+    is_allow(statement)
+        && statement.get("Action").is_some_and(|actions| {
+            entries(actions)
+                .iter()
+                .all(|action| action == "iot:Connect")
+        })
 }
 
 fn read(text: &str) -> Result<Json, PolicyError> {
@@ -182,7 +225,8 @@ mod tests {
                 {"Effect": "Allow", "Action": "iot:Connect", "Resource": "*", "Condition": {}},
             ])
         );
-        assert_eq!(imported.warnings.len(), 6, "{:?}", imported.warnings);
+        assert_eq!(imported.warnings.len(), 5, "{:?}", imported.warnings);
+        assert!(imported.problems[0].starts_with("statement 5: the Deny"));
         assert!(imported.warnings[3].starts_with("statement 3: NotResource"));
         assert!(imported.policy.can_connect(None));
     }
@@ -197,6 +241,18 @@ mod tests {
             json!({"Effect": "Deny", "Action": [7], "Resource": "*"}),
         ] {
             assert!(import(&policy_text(&statement)).is_err(), "{statement}");
+        }
+    }
+
+    #[test]
+    fn a_computed_document_loses_an_ineffective_allow_but_no_deny() {
+        let connect = json!({"Effect": "Allow", "Action": "iot:Connect", "Resource": "*"});
+        for effect in ["Allow", "Deny"] {
+            let idle = json!({"Effect": effect, "Action": "iot:Subscribe", "Resource": "topic/a"});
+            let expected = (effect == "Allow").then(|| policy_text(&json!([connect])));
+            let parse = |text: String| serde_json::from_str::<Value>(&text).unwrap();
+            let result = without_ineffective_allows(&policy_text(&json!([connect, idle])));
+            assert_eq!(result.map(parse), expected.map(parse));
         }
     }
 }

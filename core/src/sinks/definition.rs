@@ -202,6 +202,8 @@ pub struct Webhook {
     pub secret: Option<SecretText>,
     /// Value of the `Authorization` header.
     pub authorization: Option<SecretText>,
+    /// Replaces the name of that header.
+    pub authorization_header: Option<String>,
     /// Delivery attempts for a record that the server fails on, before it becomes a dead letter.
     pub attempts: u32,
     pub protocol: WebhookProtocol,

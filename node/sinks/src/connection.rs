@@ -155,7 +155,12 @@ pub(crate) async fn connect(
 }
 
 /// Tests a separate connection, and creates nothing on the server. `id` identifies the test event of a webhook.
-pub(crate) async fn test(name: &Name, host: Arc<dyn Host>, id: RecordId) -> Result<String, String> {
+pub(crate) async fn test(
+    name: &Name,
+    resource: Option<&str>,
+    host: Arc<dyn Host>,
+    id: RecordId,
+) -> Result<String, String> {
     let DecryptedSink { sink, cluster } = host.open(name.clone()).await?;
     let tls = sink.tls.as_ref();
     match sink.target {
@@ -166,7 +171,7 @@ pub(crate) async fn test(name: &Name, host: Arc<dyn Host>, id: RecordId) -> Resu
         },
         Target::Webhook(target) => {
             let endpoint = webhook::Endpoint::new(target, tls_config(tls).await?, host)?;
-            endpoint.test(id).await
+            endpoint.test(id, resource).await
         },
         Target::Mqtt(target) => {
             let detail = format!("the broker at {} accepted the connection", target.address);

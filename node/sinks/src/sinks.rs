@@ -213,7 +213,8 @@ impl Sinks {
     }
 
     /// Tests the connection from this node to the destination of a sink. Both results describe what happened.
-    pub async fn test(&self, sink: &Name) -> Result<String, String> {
+    /// `resource` is the function or queue of a rule's action.
+    pub async fn test(&self, sink: &Name, resource: Option<&str>) -> Result<String, String> {
         let Ok(_permit) = self.tests.try_acquire() else {
             return Err(format!(
                 "{TESTS_MAX} other tests are running on this node: retry later"
@@ -223,7 +224,7 @@ impl Sinks {
             run: self.run,
             number: self.numbers.fetch_add(1, Ordering::Relaxed),
         };
-        let test = Box::pin(connection::test(sink, Arc::clone(&self.host), id));
+        let test = Box::pin(connection::test(sink, resource, Arc::clone(&self.host), id));
         let result = timeout(TEST_TIMEOUT, test).await;
         result.map_err(|_elapsed| format!("the test timed out after {TEST_TIMEOUT:?}"))?
     }

@@ -12,7 +12,7 @@ use futures_util::future::{BoxFuture, join_all, pending};
 use http_body_util::Full;
 use hyper::{
     Request,
-    header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT},
+    header::{CONTENT_TYPE, USER_AGENT},
 };
 use rustls::{ClientConfig, RootCertStore};
 use tokio::time::Instant;
@@ -30,6 +30,8 @@ use crate::{
 
 /// Number of concurrent requests. The requests for one device are sequential.
 const LANES: u64 = 8;
+/// One sink serves all functions or queues of a region.
+const AWS_LANES: u64 = 64;
 const EXCERPT_BYTES_MAX: usize = 200;
 const BOUNDS: ResponseLimits = ResponseLimits {
     bytes: 1024,
@@ -142,7 +144,16 @@ impl Endpoint {
     }
 
     /// Sends one test request, signed like a record.
-    pub(crate) async fn test(&self, id: RecordId) -> Result<String, String> {
+    pub(crate) async fn test(
+        mut self,
+        id: RecordId,
+        resource: Option<&str>,
+    ) -> Result<String, String> {
+        if let WebhookProtocol::Aws(target) = &mut self.target.protocol
+            && target.resource.is_none()
+        {
+            target.resource = resource.map(str::to_owned);
+        }
         let request = match self.target.aws() {
             Some(target) => self.aws(target).test()?,
             None => self.request(id, CLOUD_EVENTS, test_event(id, self.host.now()).into())?,
@@ -173,7 +184,8 @@ impl Endpoint {
             .header("umbel-id", id.to_string())
             .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
         if let Some(authorization) = &self.target.authorization {
-            request = request.header(AUTHORIZATION, authorization.expose());
+            let name = self.target.authorization_header.as_deref();
+            request = request.header(name.unwrap_or("authorization"), authorization.expose());
         }
         if let Some(key) = &self.key {
             let (id, now) = (id.to_string(), self.host.now().seconds());
@@ -220,11 +232,12 @@ impl Connection for Endpoint {
         &'a mut self,
         items: &'a mut [InFlightRecord],
     ) -> BoxFuture<'a, Result<(), SendError>> {
+        let count = self.target.aws().map_or(LANES, |_| AWS_LANES);
         let mut lanes = BTreeMap::<u64, Vec<_>>::new();
         for item in items {
             let mut hasher = DefaultHasher::new();
             item.record.key().hash(&mut hasher);
-            lanes.entry(hasher.finish() % LANES).or_default().push(item);
+            lanes.entry(hasher.finish() % count).or_default().push(item);
         }
         let this = &*self;
         let sent = join_all(lanes.into_values().map(|lane| this.send_in_order(lane)));

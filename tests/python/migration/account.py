@@ -14,6 +14,7 @@ class Account:
         self.things, self.shadows, self.policies, self.certificates = {}, {}, {}, {}
         self.groups, self.types, self.rules, self.templates = {}, {}, {}, {}
         self.events, self.jobs, self.forbidden = [], {}, set()
+        self.targets = {}
         account = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -59,8 +60,11 @@ class Account:
         self.groups[name] = {"thingGroupName": name, "policies": policies, **metadata, **fields}
         return name
 
-    def shadow(self, thing, version, name=None, **state):
+    def shadow(self, thing, version, name=None, at=None, **state):
         self.shadows[thing, name] = {"state": state, "version": version}
+        if at:
+            times = {section: {field: {"timestamp": at} for field in state[section]} for section in state}
+            self.shadows[thing, name]["metadata"] = times
 
     def certificate(self, things, policies, **options):
         new = certificate(self.node.folder, **options)
@@ -139,7 +143,8 @@ class Account:
                 name = arn.split("/")[1]
                 return policies(self.certificates[name].policies if ":cert/" in arn else self.groups[name]["policies"])
             case ["policy-targets", name]:
-                return "targets", [f"{self.arn}cert/{c.id}" for c in self.certificates.values() if name in c.policies]
+                targets = [f"{self.arn}cert/{c.id}" for c in self.certificates.values() if name in c.policies]
+                return "targets", self.targets.get(name, targets)
             case ["principals", "things"]:
                 return "things", self.certificates[query["principal"].split("/")[1]].things
         return {

@@ -69,6 +69,17 @@ def untidy(node):
     account.thing("u-pump")
     for number in range(1001):
         account.policy(f"u-own-{number}", CONNECT, statement("Publish", f"topic/u/own/{number}"))
+        account.targets[f"u-own-{number}"] = [f"{account.arn}cert/{number}"]
+    account.policy("u-quarantine", statement("*", "*", "Deny"))
+    device(
+        "u-inbox",
+        account.policy("u-inbox", CONNECT, statement("Receive", "topic/in/${iot:Connection.Thing.ThingName}")),
+    )
+    body = json.loads(template({"Ref": "Policy"})["templateBody"])
+    body["Parameters"]["Policy"] = {"Type": "String", "Default": "u-own-2"}
+    account.templates["u-default"] = {"templateBody": json.dumps(body)}
+    # Release 0.3 has copied this policy to the catalog.
+    node.put("policies/u-own-1000", **account.policies["u-own-1000"])
     fleet.own = device("u-own", "u-own-1000")
     fleet.member = account.certificate([account.thing("u-member", [account.group("u-group", ["u-own-1"])])], [])
     account.shadow("u-tracker", 4, desired={"interval": 60})
@@ -79,7 +90,7 @@ def untidy(node):
     account.events = ["THING"]
     account.rule("u_welcome", "SELECT thingName FROM '$aws/events/thing/u-new/created'", http)
     account.rule("u_lambda", "SELECT {'device': topic(3)} FROM 'u/call/+'", {"lambda": {"functionArn": FUNCTION}})
-    lookup = "SELECT get_thing_shadow('u-tracker', 'r').state.desired.interval AS known FROM 'u/call/+'"
+    lookup = "SELECT get_thing_shadow('u-tracker', '').state.desired.interval AS known FROM 'u/call/+'"
     account.rule("u_lake", lookup, {"firehose": {"deliveryStreamName": "l"}}, errorAction={"cloudwatchLogs": {}})
     accepted = "$aws/things/u-tracker/shadow/get/accepted"
     account.rule("u_trim", f"SELECT state.desired.interval AS cfg FROM '{accepted}'", republish("${topic()}/cfg"))
@@ -87,7 +98,8 @@ def untidy(node):
     summary = republish("$$aws/things/u-summary/shadow/update")
     account.rule("u_sum", "SELECT state FROM '$aws/things/+/shadow/name/u/update/accepted'", summary)
 
-    fleet.summary = account.migrate("--map-action", "firehose=u-erp", "--drop-action", "cloudwatchLogs")
+    options = ["--delete", "--ignore", "cluster/inline-policies"]
+    fleet.summary = account.migrate(*options, "--map-action", "firehose=u-erp", "--drop-action", "cloudwatchLogs")
     return fleet
 
 
@@ -113,7 +125,14 @@ def test_untidy_attachments_connect(node, untidy):
 
 def test_a_policy_per_device_stays_out_of_the_catalog(node, untidy):
     names = {item["name"] for item in node.api("GET", "policies?limit=1000")["items"]}
-    assert {name for name in names if name.startswith("u-")} == {"u-wide", "u-own-1"}
+    assert {name for name in names if name.startswith("u-")} == {
+        "u-wide",
+        "u-own-1",
+        "u-own-2",
+        "u-quarantine",
+        "u-inbox",
+    }
+    assert "cluster inline-policies" in (node.folder / untidy.summary["warnings_file"]).read_text()
     own = node.connect("u-own", untidy.own)
     assert [own.may_publish(f"u/own/{number}") for number in [1000, 1]] == [True, False]
     assert node.connect("u-member", untidy.member).may_publish("u/own/1")
@@ -147,12 +166,18 @@ def test_the_dry_run_lists_everything_that_would_not_work(node):
     account.templates["d-hook"] = template(wide, enabled=True, preProvisioningHook={"targetArn": FUNCTION})
     account.templates["d-orphan"] = template("d-missing")
     account.rule("d_queue", "SELECT * FROM 'd'", {"kinesis": {"streamName": "s"}})
+    account.device("d-door-1", account.policy("d-doors", statement("Connect", "client/d-door-*")))
+    account.thing("d-door-2")
+    url, _ = serve(lambda _: (403, {"Message": "not authorized to perform"}))
+    node.put("sinks/d-lambda", type="lambda", region="eu-west-3", url=url, access_key_id="a", secret_access_key="b")
+    account.rule("d_denied", "SELECT * FROM 'd'", {"lambda": {"functionArn": FUNCTION.replace("central-1", "west-3")}})
     account.jobs["d-tonight"] = "SCHEDULED"
 
     assert subjects(account.migrate(code=3)) == {
         *(f"device d-{name}" for name in ["expired", "mute", "vpc", "leaf"]),
         *("policy d-vpc", "policy d-missing", f"certificate {rejected.id}", "shadow d-large", "shadow d-forbidden"),
         *("template d-hook", "template d-orphan", "rule d_queue", "job d-tonight"),
+        *("client-id d-door-*", "rule d_denied", "renewal d-hook"),
     }
     assert state(node, "d-readable") == {"reported": {"ok": True}}
 
@@ -255,7 +280,7 @@ def test_a_claim_provisions_new_devices_but_no_imported_one(node):
     account.device("p-imported", wide)
     account.templates["p"] = template(wide, enabled=True)
     claim = account.certificate([], [wide])
-    assert "template p" in subjects(account.migrate(), "warnings")
+    assert "renewal p" in subjects(account.migrate("--ignore", "renewal"), "warnings")
 
     client = node.connect("p-factory", claim)
     keys = client.call("$aws/certificates/create/json", {})
@@ -268,3 +293,43 @@ def test_a_claim_provisions_new_devices_but_no_imported_one(node):
     assert provision("p-new")["thingName"] == "p-new"
     (file := node.folder / "p-new.pem").write_text(keys["certificatePem"] + keys["privateKey"])
     assert node.connect("p-new-jobs", SimpleNamespace(files=[file])).code == 0
+
+
+def test_a_later_wave_keeps_the_devices_that_have_moved(node):
+    account = Account(node, 8)
+    moved = account.device("m-moved", account.policy("m-wide", EVERYTHING))
+    account.shadow("m-moved", 10, at=1_700_000_000, reported={"level": 1})
+    account.rule("m_edited", "SELECT * FROM 'm'", republish("m/copy"))
+    account.migrate()
+
+    assert node.connect("m-moved", moved).code == 0
+    update(node, "m-moved", reported={"level": 3})
+    account.shadow("m-moved", 60, at=1_700_000_100, reported={"level": 2})
+    account.thing("m-late")
+    assert subjects(account.migrate("--shadows-only", code=3)) == {"thing m-late"}
+
+    node.boto("iot").disable_topic_rule(ruleName="m_edited")
+    account.things, account.shadows, account.certificates, account.rules = {}, {}, {}, {}
+    assert account.migrate("--delete", "--overwrite", "rule", code=3)["deleted"] == {"rule": 1}
+    assert state(node, "m-moved") == {"reported": {"level": 3}}
+    assert node.connect("m-moved", moved).code == 0
+
+
+def test_an_unclear_or_unrelated_change_leaves_a_certificate_alone(node):
+    account = Account(node, 9)
+    first, second = (account.policy(name, EVERYTHING) for name in ["c-first", "c-second"])
+    account.thing("c-old")
+    member = account.device("c-member", first)
+    account.migrate()
+
+    old = account.device("c-old", second)
+    for status in ["inactive", "active"]:
+        item = {"pem": old.pem, "status": status, "thing": "c-old", "policies": [first]}
+        assert node.api("POST", "imports/aws", {"items": [{"certificate": item}]})["errors"] == [None]
+    account.thing("c-member", attributes={"note": "x" * 20_000})
+    assert subjects(account.migrate(code=3)) >= {f"certificate {old.id}", "thing c-member"}
+    assert node.api("GET", f"certificates/{old.id}")["policies"] == [first]
+    assert node.connect("c-member", member).code == 0
+
+    account.migrate("--overwrite", "certificate", code=3)
+    assert node.api("GET", f"certificates/{old.id}")["policies"] == [second]

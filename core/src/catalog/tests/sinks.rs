@@ -294,7 +294,7 @@ fn declared_secrets_and_destinations_match_the_stored_format() {
         (
             Kind::Sink,
             "authorization key password secret secret_access_key session_token",
-            "access_key_id brokers ca region sasl tls type url",
+            "access_key_id brokers ca region resource sasl tls type url",
         ),
         (
             Kind::Channel,
@@ -316,4 +316,16 @@ fn declared_defaults_and_ranges_apply() {
     let spec = r#"{"type":"webhook","url":"https://a","attempts":101}"#;
     let (_, detail) = fault(Fixture::default().put(Kind::Sink, "s", spec));
     assert_eq!(detail, "must be a whole number from 1 to 100");
+}
+
+#[test]
+fn a_webhook_can_name_the_header_of_its_key() {
+    for (name, is_valid) in [("X-Api-Key", true), ("Host", false), ("a b", false)] {
+        let spec =
+            format!(r#"{{"type":"webhook","url":"https://a","authorization_header":"{name}"}}"#);
+        assert_eq!(
+            Fixture::default().put(Kind::Sink, "s", &spec).is_ok(),
+            is_valid
+        );
+    }
 }

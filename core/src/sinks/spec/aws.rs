@@ -48,6 +48,7 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
         url,
         secret: None,
         authorization: None,
+        authorization_header: None,
         attempts: spec.required("attempts", Spec::declared_integer)?,
         protocol: WebhookProtocol::Aws(Box::new(target)),
     };

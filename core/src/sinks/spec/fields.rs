@@ -56,6 +56,7 @@ pub(crate) const SINK: ObjectSchema = ObjectSchema {
         Field::text("resource")
             .types(AWS)
             .primary()
+            .destination()
             .title("Function or queue")
             .doc(
                 "For `lambda`: the name or ARN of the only function. For `sqs`: the URL of the \
@@ -116,6 +117,10 @@ pub(crate) const SINK: ObjectSchema = ObjectSchema {
             .types(WEBHOOK)
             .secret()
             .doc("the value of the `Authorization` header."),
+        Field::text("authorization_header")
+            .types(WEBHOOK)
+            .since_0_4()
+            .doc("another header for the value of `authorization`, such as `X-Api-Key`."),
         Field::new("streams", STRINGS)
             .types(WITH_REPORTS)
             .primary()

@@ -204,6 +204,7 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
         url: url.whole.to_owned(),
         secret: secret(spec, "secret")?,
         authorization,
+        authorization_header: authorization_header(spec)?,
         attempts: spec.required("attempts", Spec::declared_integer)?,
         protocol,
     };
@@ -340,4 +341,29 @@ pub(super) fn tls_of_scheme(
         },
         Some(_) | None => Ok(is_on),
     }
+}
+
+fn authorization_header(spec: &Spec<'_>) -> Result<Option<String>, InvalidField> {
+    const RESERVED: [&str; 7] = [
+        "connection",
+        "content-",
+        "host",
+        "transfer-",
+        "umbel-",
+        "user-agent",
+        "webhook-",
+    ];
+    let Some(name) = spec.text("authorization_header")? else {
+        return Ok(None);
+    };
+    let name = name.to_ascii_lowercase();
+    let is_token = (1..=64).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    if !is_token || RESERVED.iter().any(|prefix| name.starts_with(prefix)) {
+        let detail = "must name a header that Umbel does not set, like `X-Api-Key`";
+        return Err(spec.error("authorization_header", detail));
+    }
+    Ok(Some(name))
 }

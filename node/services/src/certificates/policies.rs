@@ -8,7 +8,7 @@
 //! deleted meanwhile. A delete first closes the policy, then scans for a certificate that has it,
 //! and deletes only if the policy was not marked since.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use ring::digest::{SHA256, digest};
 use tokio::time::sleep;
@@ -282,6 +282,62 @@ async fn prepare_deletion(
         return Ok(Err(holder));
     }
     Ok(Ok(unchanged(revision)))
+}
+
+/// For each policy, the preconditions for deleting it, or a certificate that still has it.
+pub(crate) type PreparedDeletions = BTreeMap<Name, Result<Conditions, CertificateId>>;
+
+/// Like [`prepare_deletion`], with two scans for all policies. Omits those that were never attached.
+pub(crate) async fn prepare_deletions(
+    services: &Services,
+    mut names: Vec<Name>,
+    by: &str,
+) -> Result<PreparedDeletions, Refused> {
+    names.retain(|name| {
+        name.as_str() != NO_PERMISSIONS_POLICY
+            && versions(services, name).is_some_and(|(_, known)| known.is_attached)
+    });
+    let mut prepared = find_holders(services, &names).await?;
+    names.retain(|name| !prepared.contains_key(name));
+
+    for name in &names {
+        let close = (Verb::Revise(PolicyOperation::Close), Conditions::default());
+        let revision = revise(services, name, close, by).await?;
+        let unchanged = Conditions {
+            matches: Some(RevisionMatch::OneOf(vec![revision])),
+            differs: None,
+        };
+        prepared.insert(name.clone(), Ok(unchanged));
+    }
+    for (name, holder) in find_holders(services, &names).await? {
+        mark_attached(services, &name, by).await?;
+        prepared.insert(name, holder);
+    }
+    Ok(prepared)
+}
+
+async fn find_holders(services: &Services, names: &[Name]) -> Result<PreparedDeletions, Refused> {
+    let mut held = PreparedDeletions::new();
+    let mut after = None;
+    while held.len() < names.len() {
+        let page = services
+            .certificates
+            .list(Filter::default(), after, SCAN_PAGE_SIZE);
+        let page = page.await?;
+        for certificate in &page.certificates {
+            let policies = certificate.catalog_policies().into_iter();
+            held.extend(
+                policies
+                    .filter(|name| names.contains(name))
+                    .map(|name| (name, Err(certificate.id))),
+            );
+        }
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(held)
 }
 
 /// Scans all certificates for one that has the policy. A certificate with a deleted or inline policy counts as a holder of the

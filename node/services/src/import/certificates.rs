@@ -45,6 +45,7 @@ impl Importer<'_> {
         self.claim(&mut loaded, local.as_ref(), &wanted)?;
         if let Some(current) = &current {
             if !loaded.is_stored() && !self.overwrites(key) {
+                Box::pin(self.check_attachments(current, copy)).await?;
                 assume_baseline(&mut loaded.baseline, current, &wanted);
             }
             protect_withdrawals(&mut loaded.baseline, current, copy);
@@ -61,6 +62,51 @@ impl Importer<'_> {
         }
         self.save(loaded).await?;
         Ok(report)
+    }
+
+    /// Fails if a record without a baseline differs from the source, and either side may have changed.
+    async fn check_attachments(
+        &self,
+        current: &Certificate,
+        copy: &CertificateCopy,
+    ) -> ItemResult<()> {
+        let local = local_fields(current);
+        let wanted = source_fields(copy);
+        let is_imported = current.origin == Certificate::IMPORTED;
+        let loses_nothing = local.iter().all(|(name, document)| {
+            name == STATUS
+                || wanted
+                    .get(name)
+                    .is_some_and(|other| document.is_empty() || other == document)
+        });
+        let is_compatible =
+            loses_nothing && (local.len() == wanted.len() || current.policies.is_empty());
+        if is_compatible || is_imported && current.revision <= 1 {
+            return Ok(());
+        }
+
+        // The client withdraws only imported records after a failure.
+        if !is_imported
+            && !self.run.dry_run
+            && copy.status.is_refused()
+            && current.status < copy.status
+        {
+            self.services
+                .certificates
+                .set_status(current.id, copy.status)
+                .await
+                .map_err(item_error)?;
+        }
+        let why = "its policies or things differ from the source, and no import has recorded which side changed: make both equal, or use --overwrite";
+        Err(ItemError::Failed(Failure::Skipped(why.to_owned())))
+    }
+
+    pub(super) async fn active_certificate_fields(&self, key: &Key) -> ItemResult<Option<Fields>> {
+        let current = self.certificate(key).await?;
+        Ok(current
+            .as_ref()
+            .filter(|current| current.status == Status::Active)
+            .map(local_fields))
     }
 
     pub(super) async fn withdraw_certificate(&self, key: &Key, status: Status) -> ItemResult {
@@ -234,10 +280,6 @@ impl Importer<'_> {
 /// Replaces the missing baseline of an existing record.
 fn assume_baseline(baseline: &mut Baseline, current: &Certificate, wanted: &Fields) {
     let is_edited = current.revision > 1;
-    // Either side may have removed an attachment, so only those on both sides remain.
-    if is_edited && current.origin == Certificate::IMPORTED {
-        baseline.set_all(wanted);
-    }
     baseline.set_all(&local_fields(current));
     if current.status.is_refused() && (is_edited || current.origin != Certificate::IMPORTED) {
         baseline.set(wanted, STATUS);

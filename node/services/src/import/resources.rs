@@ -10,7 +10,7 @@ use umbel_core::{
     escalation::Grant,
     groups::Group,
     ids::Name,
-    import::{Fields, Key, limit_uses},
+    import::{Action, Fields, Item, Key, Report, limit_uses},
     json::{Json, JsonObject, apply_merge_patch, difference, members},
     policy::NO_PERMISSIONS_POLICY,
     provisioning::TemplateSpec,
@@ -18,13 +18,14 @@ use umbel_core::{
 };
 
 use super::{
+    certificate_error,
     certificates::item_error,
     run::{Importer, ItemError, ItemResult, invalid, merge, retry},
 };
 use crate::{
     access::Grantor,
     catalog::Refused,
-    certificates::policies,
+    certificates::policies::{self, PreparedDeletions},
     devices::check_group_change,
     error::{self, ServiceError},
 };
@@ -85,7 +86,49 @@ impl Importer<'_> {
         Ok(report)
     }
 
-    pub(super) async fn delete_resource(&self, key: &Key) -> ItemResult<()> {
+    pub(super) fn resource_fields(&self, key: &Key) -> ItemResult<Option<Fields>> {
+        let (kind, name) = parse_key(key)?;
+        let current = self
+            .services
+            .catalog
+            .read(|catalog| catalog.get(kind, &name).cloned());
+        Ok(current.map(|current| fields(kind, &user_spec_of(kind, &current))))
+    }
+
+    pub(super) async fn check_sink(&self, key: &Key, resource: Option<&str>) -> ItemResult {
+        self.require(Kind::Sink, access::Verb::Write)?;
+        let name = Name::parse(&key.name).map_err(invalid)?;
+        let sinks = &self.services.cluster.0.sinks;
+        sinks.test(&name, resource).await.map_err(invalid)?;
+        Ok(Report::default())
+    }
+
+    /// Lets the policy deletions of a batch share their scans of the certificates.
+    pub(super) async fn prepare_deletions(
+        &self,
+        items: &[Item],
+    ) -> Result<PreparedDeletions, ServiceError> {
+        if self.run.dry_run || self.require(Kind::Policy, access::Verb::Delete).is_err() {
+            return Ok(PreparedDeletions::new());
+        }
+        let names: Vec<Name> = items
+            .iter()
+            .filter(|item| {
+                item.key.kind == Kind::Policy.singular()
+                    && matches!(item.action, Action::Delete | Action::DeleteInlined)
+            })
+            .filter_map(|item| Name::parse(&item.key.name).ok())
+            .collect();
+        policies::prepare_deletions(self.services, names, &self.caller.name)
+            .await
+            .map_err(certificate_error)
+    }
+
+    pub(super) async fn delete_resource(
+        &self,
+        key: &Key,
+        prepared: &PreparedDeletions,
+    ) -> ItemResult<()> {
         let (kind, name) = parse_key(key)?;
         self.require(kind, access::Verb::Delete)?;
         if self
@@ -97,13 +140,22 @@ impl Importer<'_> {
         }
 
         if kind == Kind::Policy {
-            let deleted = policies::delete(
-                self.services,
-                &name,
-                Conditions::default(),
-                &self.caller.name,
-            );
-            return match Box::pin(deleted).await.map_err(item_error)? {
+            let by = &self.caller.name;
+            let holder = match prepared.get(&name) {
+                Some(Ok(unchanged)) => {
+                    let delete = (Verb::Delete, unchanged.clone());
+                    Box::pin(policies::revise(self.services, &name, delete, by))
+                        .await
+                        .map_err(catalog_error)?;
+                    None
+                },
+                Some(Err(holder)) => Some(*holder),
+                None => {
+                    let deleted = policies::delete(self.services, &name, Conditions::default(), by);
+                    Box::pin(deleted).await.map_err(item_error)?
+                },
+            };
+            return match holder {
                 Some(holder) => Err(invalid(format!(
                     "the certificate {holder} has this policy: detach it first"
                 ))),

@@ -10,6 +10,7 @@ use umbel_core::{
     cluster::Release,
     import::{
         Action, Baseline, CERTIFICATE, Failure, Fields, Item, Key, Report, Run, SHADOW, THING,
+        names_in,
     },
 };
 
@@ -17,6 +18,7 @@ use super::{CONCURRENCY, rejected};
 use crate::{
     Services,
     access::Principal,
+    certificates::policies::PreparedDeletions,
     error::{Kind, ServiceError},
 };
 
@@ -99,8 +101,9 @@ impl<'a> Importer<'a> {
                 return Err(ServiceError::invalid("#/run/source", "invalid", detail));
             }
 
+            let prepared = &Box::pin(self.prepare_deletions(&items)).await?;
             let reports = stream::iter(items).map(|item| async move {
-                match self.execute_item(&item).await {
+                match self.execute_item(&item, prepared).await {
                     Ok(report) => Ok(report),
                     Err(ItemError::Failed(failure)) => Ok(Report::from(failure)),
                     Err(ItemError::Retry(error)) => Err(error),
@@ -110,7 +113,11 @@ impl<'a> Importer<'a> {
         })
     }
 
-    fn execute_item<'b>(&'b self, item: &'b Item) -> BoxFuture<'b, ItemResult> {
+    fn execute_item<'b>(
+        &'b self,
+        item: &'b Item,
+        prepared: &'b PreparedDeletions,
+    ) -> BoxFuture<'b, ItemResult> {
         let key = &item.key;
         match (&item.action, key.kind.as_str()) {
             (Action::Resource { spec, requires }, _) => {
@@ -130,7 +137,11 @@ impl<'a> Importer<'a> {
             },
             (Action::CompareShadows(names), THING) => Box::pin(self.compare_shadows(key, names)),
             (Action::CheckOrigin, _) => Box::pin(self.check_origin(key)),
-            (Action::Delete, _) => Box::pin(self.delete(key)),
+            (Action::Delete, _) => Box::pin(self.delete(key, prepared)),
+            (Action::DeleteInlined, "policy") => Box::pin(self.delete_inlined(key, prepared)),
+            (Action::CheckSink { resource }, _) => {
+                Box::pin(self.check_sink(key, resource.as_deref()))
+            },
             (Action::CheckListeners { devices }, _) => {
                 Box::pin(ready(Ok(self.check_listeners(*devices))))
             },
@@ -143,7 +154,7 @@ impl<'a> Importer<'a> {
 
     fn check_release(&self) -> ItemResult {
         if self.services.cluster.0.nodes.oldest_release() < Release::V0_4 {
-            return Err(invalid("inline policies need release 0.4 on every node"));
+            return Err(invalid("the cluster still runs or holds release 0.3"));
         }
         Ok(Report::default())
     }
@@ -220,10 +231,8 @@ impl<'a> Importer<'a> {
         wanted: &Fields,
     ) -> ItemResult<()> {
         if self.overwrites(&loaded.key) {
-            loaded.baseline = Baseline::default();
-            if let Some(local) = local {
-                loaded.baseline.set_all(local);
-            }
+            loaded.baseline.overwrite(&self.run.source, local);
+            return Ok(());
         }
         let claimed = loaded
             .baseline
@@ -246,7 +255,48 @@ impl<'a> Importer<'a> {
         Ok(report)
     }
 
-    async fn delete(&self, key: &Key) -> ItemResult {
+    /// Protects the items of devices that have moved to Umbel, and were then removed from the source.
+    async fn check_unused(&self, key: &Key, baseline: &Baseline) -> ItemResult<()> {
+        let local = match key.kind.as_str() {
+            THING => Box::pin(self.thing_fields(key)).await?,
+            SHADOW => Box::pin(self.shadow_fields(key)).await?,
+            CERTIFICATE => Box::pin(self.active_certificate_fields(key)).await?,
+            _ => self.resource_fields(key)?,
+        };
+        let Some(local) = local else { return Ok(()) };
+        let kept = |why: &str| {
+            invalid(format!(
+                "it stays, because {why}: delete it with `--overwrite {}/{}`, or keep it with `--ignore 'deletion of {}'`",
+                key.kind, key.name, key.kind
+            ))
+        };
+
+        let things: Vec<&str> = match key.kind.as_str() {
+            THING | SHADOW => key.name.split('/').take(1).collect(),
+            _ => names_in(&local, THING).map(|(name, _)| name).collect(),
+        };
+        for thing in things {
+            if Box::pin(self.has_connected(thing)).await? {
+                return Err(kept(&format!("the device {thing} has connected to Umbel")));
+            }
+        }
+        if !baseline.matches_all(&local) {
+            return Err(kept("it has changed in Umbel"));
+        }
+        Ok(())
+    }
+
+    async fn delete_inlined(&self, key: &Key, prepared: &PreparedDeletions) -> ItemResult {
+        let mut loaded = self.load(key).await?;
+        loaded.baseline.remove_source(&self.run.source);
+        if !loaded.baseline.has_source() && !self.run.dry_run {
+            Box::pin(self.delete_resource(key, prepared)).await?;
+        }
+        self.save(loaded).await?;
+        Ok(Report::default())
+    }
+
+    async fn delete(&self, key: &Key, prepared: &PreparedDeletions) -> ItemResult {
         let mut loaded = self.load(key).await?;
         let mut report = Report::default();
         if !loaded.baseline.is_from(&self.run.source) {
@@ -254,6 +304,9 @@ impl<'a> Importer<'a> {
         }
 
         loaded.baseline.remove_source(&self.run.source);
+        if !loaded.baseline.has_source() && !self.overwrites(key) {
+            self.check_unused(key, &loaded.baseline).await?;
+        }
         if loaded.baseline.has_source() {
             report
                 .warnings
@@ -263,7 +316,7 @@ impl<'a> Importer<'a> {
                 THING => Box::pin(self.delete_thing(key)).await?,
                 SHADOW => Box::pin(self.delete_shadow(key)).await?,
                 CERTIFICATE => Box::pin(self.retire_certificate(key, &mut loaded.baseline)).await?,
-                _ => Box::pin(self.delete_resource(key)).await?,
+                _ => Box::pin(self.delete_resource(key, prepared)).await?,
             }
             report.has_changed = true;
         }

@@ -1,6 +1,6 @@
 //! Merges shadows with their earlier copies. `desired` and `reported` are merged separately.
 
-use std::collections::BTreeSet;
+use std::{cmp::Ordering, collections::BTreeSet};
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
@@ -11,7 +11,7 @@ use umbel_core::{
     shadow::{self, Origin, Reply, Request, Shadow, ShadowError, ShadowKind, Verb},
 };
 
-use super::run::{Importer, ItemError, ItemResult, invalid, merge, retry};
+use super::run::{Importer, ItemError, ItemResult, LoadedBaseline, invalid, merge, retry};
 
 const PAGE_SIZE: usize = 100;
 
@@ -42,6 +42,25 @@ struct Snapshot {
     metadata: Value,
 }
 
+impl Snapshot {
+    /// Compares the last writes to a section. Returns `Equal` if a side has no timestamp.
+    fn compare_time(&self, other: &Self, section: &str) -> Ordering {
+        let time = |side: &Self| side.metadata.get(section).and_then(newest_timestamp);
+        time(self)
+            .zip(time(other))
+            .map_or(Ordering::Equal, |(own, other)| own.cmp(&other))
+    }
+}
+
+fn newest_timestamp(metadata: &Value) -> Option<u64> {
+    match metadata {
+        Value::Object(fields) => fields.values().filter_map(newest_timestamp).max(),
+        Value::Array(items) => items.iter().filter_map(newest_timestamp).max(),
+        Value::Number(seconds) => seconds.as_u64(),
+        Value::Null | Value::Bool(_) | Value::String(_) => None,
+    }
+}
+
 impl Importer<'_> {
     pub(super) async fn copy_shadow(
         &self,
@@ -62,11 +81,8 @@ impl Importer<'_> {
 
         self.claim(&mut loaded, local, &wanted.sections)?;
         let is_newer = wanted.shadow.version() > current.shadow.version();
-        if is_newer && !loaded.is_stored() {
-            loaded.baseline.set_all(&current.sections);
-        } else if is_newer && !loaded.baseline.matches(&wanted.sections, "reported") {
-            // A device has returned to the source after a trial.
-            loaded.baseline.set(&current.sections, "reported");
+        if !self.overwrites(key) {
+            Box::pin(self.prefer_later_sections(&target, &mut loaded, &current, &wanted)).await?;
         }
         let mut report = merge(&mut loaded, local, &wanted.sections);
         let sections = std::mem::take(&mut report.fields);
@@ -87,6 +103,42 @@ impl Importer<'_> {
         }
         self.save(loaded).await?;
         Ok(report)
+    }
+
+    /// Decides by timestamps, because each side counts its own versions.
+    async fn prefer_later_sections(
+        &self,
+        target: &Target,
+        loaded: &mut LoadedBaseline,
+        current: &Snapshot,
+        wanted: &Snapshot,
+    ) -> ItemResult<()> {
+        if !loaded.is_stored() && wanted.compare_time(current, "desired").is_gt() {
+            loaded.baseline.set(&current.sections, "desired");
+        }
+        let baseline = &mut loaded.baseline;
+        if baseline.matches(&wanted.sections, "reported") {
+            return Ok(());
+        }
+
+        // Deleting a field also makes the source look older, so that alone proves no later report.
+        let order = wanted.compare_time(current, "reported");
+        if order.is_gt() {
+            baseline.set(&current.sections, "reported");
+        } else if order.is_lt()
+            && (!baseline.matches(&current.sections, "reported")
+                || self.has_connected(target.thing.as_str()).await?)
+        {
+            baseline.set(&wanted.sections, "reported");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn shadow_fields(&self, key: &Key) -> ItemResult<Option<Fields>> {
+        let target = Target::parse(key)?;
+        let body = self.request(&target, Verb::Get, Bytes::new()).await?;
+        let snapshot = body.map(|body| self.snapshot(&body)).transpose()?;
+        Ok(snapshot.map(|snapshot| snapshot.sections))
     }
 
     /// Finds the earlier copies that are not among `present`, and checks the quota of named shadows.

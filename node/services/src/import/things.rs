@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use umbel_actors::EditError;
 use umbel_core::{
-    device::Attributes,
+    device::{Attributes, Presence},
     ids::DeviceId,
     import::{Fields, Key, Thing, names_in},
 };
@@ -70,6 +70,18 @@ impl Importer<'_> {
         }
         self.save(loaded).await?;
         Ok(report)
+    }
+
+    pub(super) async fn thing_fields(&self, key: &Key) -> ItemResult<Option<Fields>> {
+        let id = DeviceId::parse(&key.name).map_err(invalid)?;
+        let device = self.services.devices.get(&id).await?;
+        Ok(device.map(|device| fields(&device.record.attributes)))
+    }
+
+    pub(super) async fn has_connected(&self, thing: &str) -> ItemResult<bool> {
+        let id = DeviceId::parse(thing).map_err(invalid)?;
+        let device = self.services.devices.get(&id).await?;
+        Ok(device.is_some_and(|device| device.record.presence != Presence::Never))
     }
 
     pub(super) async fn delete_thing(&self, key: &Key) -> ItemResult<()> {

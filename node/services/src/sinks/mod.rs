@@ -79,7 +79,7 @@ impl SinkService {
         Box::pin(async move {
             (
                 self.cluster.0.nodes.me(),
-                self.cluster.0.sinks.test(&sink).await,
+                self.cluster.0.sinks.test(&sink, None).await,
             )
         })
     }

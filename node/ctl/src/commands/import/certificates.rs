@@ -116,8 +116,13 @@ impl Import {
                 Err(failure) => self.record(policy_key(name), failure.into(), Entry::Imported)?,
             }
         }
-        self.copy_policies(&unfit_for_inline(certificates, &policies))
-            .await?;
+        let mut shared = unfit_for_inline(certificates, &policies);
+        for (name, policy) in &policies {
+            if self.add_downlinks(policy)? && !shared.contains(name) {
+                shared.push(name.clone());
+            }
+        }
+        self.copy_policies(&shared).await?;
 
         let mut documents = InlineDocuments::new();
         for (name, policy) in policies {
@@ -131,6 +136,7 @@ impl Import {
                 Some(Entry::InlinePolicy { is_used: true })
             ) {
                 let report = Report {
+                    problems: policy.problems,
                     warnings: policy.warnings,
                     ..Report::default()
                 };

@@ -1,17 +1,21 @@
 //! Predicts which devices can connect after the cut-over. One working certificate is enough for a device.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 use umbel_core::{
     certificates::Status,
     ids::DeviceId,
     import::{Action, CERTIFICATE, Failure, Fields, Key, Report, THING, names_in},
-    policy::Policy,
+    policy::{Policy, matches_pattern},
 };
 
 use super::{Import, Outcome, POLICY, at, certificates::SourceCertificate, state::Entry};
 
 /// The journal's kind for the best result of a thing's certificates. `Skipped` means that the source has disabled it.
 const DEVICE: &str = "device";
+/// The journal's kind for the wildcard client IDs of certificates that are attached to things.
+const PATTERN: &str = "client-id";
 
 impl Import {
     pub(super) fn predict_connects(
@@ -56,6 +60,13 @@ impl Import {
         let documents = self.documents(&report.fields, None).unwrap_or_default();
         let clients: Vec<_> = documents.into_iter().flat_map(allowed_client_ids).collect();
         for client in &clients {
+            if client.contains(['*', '?'])
+                && !client.contains("${")
+                && !certificate.things.is_empty()
+                && self.state.get(PATTERN, client).is_none()
+            {
+                self.remember(Key::new(PATTERN, client), Entry::Imported)?;
+            }
             if !certificate.things.contains(client) && self.state.get(THING, client).is_some() {
                 self.update_device(client, to_entry(obstacle.clone()))?;
             }
@@ -115,7 +126,35 @@ impl Import {
         self.remember(Key::new(DEVICE, thing), entry)
     }
 
+    /// Lists the patterns by which a thing without a certificate may use that of another thing. Umbel rejects such a client.
+    fn list_shared_certificates(&mut self) -> Outcome {
+        let things = self.state.all(THING).map(|(name, _)| name.as_str());
+        let unattached: BTreeSet<&str> = things
+            .filter(|name| self.state.get(DEVICE, name).is_none())
+            .collect();
+
+        let mut problems = Vec::new();
+        for (pattern, _) in self.state.all(PATTERN) {
+            let prefix = pattern.split(['*', '?']).next().unwrap_or_default();
+            let mut matching = unattached
+                .range::<&str, _>(prefix..)
+                .take_while(|name| name.starts_with(prefix))
+                .filter(|name| matches_pattern(pattern, name));
+            if let Some(example) = matching.next() {
+                let count = matching.count() + 1;
+                let detail = format!(
+                    "{count} thing(s) without a certificate, such as {example}, cannot connect with the certificate of another thing: attach it to them or to no thing, or add `--ignore {PATTERN}` if they do not use it"
+                );
+                problems.push((Key::new(PATTERN, pattern), detail));
+            }
+        }
+        problems
+            .iter()
+            .try_for_each(|(key, detail)| self.problem(key, detail))
+    }
+
     pub(super) async fn list_offline_devices(&mut self) -> Outcome {
+        self.list_shared_certificates()?;
         let things: Vec<_> = self
             .state
             .all(THING)
@@ -139,7 +178,7 @@ impl Import {
                 Some(_) => devices += 1,
                 None => self.warning(
                     key,
-                    "no certificate is attached to it, so it needs another credential to connect",
+                    "no certificate is attached to it, and it cannot use that of another thing, so it needs another credential to connect",
                 )?,
             }
         }
@@ -161,9 +200,21 @@ fn allowed_client_ids(document: &str) -> Vec<String> {
     one_or_more(at(&document, "/Statement"))
         .iter()
         .filter(|statement| at(statement, "/Effect") == "Allow")
+        .filter(|statement| !requires_attachment(statement))
         .flat_map(|statement| one_or_more(at(statement, "/Resource")))
-        .filter_map(|resource| Some(resource.as_str()?.split_once(":client/")?.1.to_owned()))
+        .filter_map(|resource| Some(resource.as_str()?.split_once(":client/")?.1))
+        .map(|client| client.replace("${iot:ClientId}", "*"))
         .collect()
+}
+
+fn requires_attachment(statement: &Value) -> bool {
+    let values = one_or_more(at(
+        statement,
+        "/Condition/Bool/iot:Connection.Thing.IsAttached",
+    ));
+    values
+        .iter()
+        .all(|value| value == "true" || value.as_bool() == Some(true))
 }
 
 fn one_or_more(value: &Value) -> &[Value] {

@@ -74,7 +74,7 @@ impl Import {
                 Ok(true) if self.options.delete => pending.push(key),
                 Ok(true) => self.problem(
                     &deletion_of(&key),
-                    "the source has deleted it, and its copy still applies: add --delete",
+                    "the source has deleted it, and its copy still applies: add --delete unless Umbel still needs it",
                 )?,
                 Ok(false) if key.kind == SHADOW => self.warning(
                     &key,

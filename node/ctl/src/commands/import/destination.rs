@@ -45,7 +45,14 @@ impl Import {
         }
         reports.extend(self.send_batch(&batch).await?);
 
-        let mut reports = reports.into_iter().map(|report| self.within_limits(report));
+        let mut reports = reports.into_iter().map(|report| {
+            let mut report = self.within_limits(report);
+            // `Rejected` deactivates dependent certificates. A limit or an old node is no reason for that.
+            if let Some(Failure::Rejected(why)) = &report.failure {
+                report.failure = Some(Failure::Skipped(why.clone()));
+            }
+            report
+        });
         let results = failures.into_iter().filter_map(|(key, failure)| {
             Some((key, failure.map(Report::from).or_else(|| reports.next())?))
         });
@@ -175,8 +182,8 @@ fn encode(key: &Key, action: Action) -> Result<String, Failure> {
     };
     let text = serde_json::to_string(&item).map_err(Failure::rejected)?;
     if text.len() > BATCH_BYTES_MAX {
-        return Err(Failure::rejected(
-            "it is larger than 100 KiB with its metadata",
+        return Err(Failure::Skipped(
+            "it is larger than 100 KiB with its metadata".to_owned(),
         ));
     }
     Ok(text)

@@ -17,7 +17,9 @@ impl Import {
         let mut page = self
             .next_page(operation("ListThings", "/things?maxResults=250", "things"))
             .await?;
-        if !self.options.shadows_only {
+        if self.options.shadows_only {
+            Box::pin(self.list_new_things(&page)).await?;
+        } else {
             Box::pin(self.copy_things(&page)).await?;
             page.retain(|thing| {
                 self.state
@@ -40,6 +42,25 @@ impl Import {
             }
         }
         Box::pin(self.handle_obsolete(obsolete)).await
+    }
+
+    async fn list_new_things(&mut self, page: &[Value]) -> Outcome {
+        let checks = page.iter().map(|thing| {
+            (
+                Key::new(THING, string(thing, "/thingName")),
+                Ok(Action::CheckOrigin),
+            )
+        });
+        for (key, report) in self.submit(checks.collect()).await? {
+            self.list_findings(&key, &report)?;
+            if report.failure.is_none() && !report.obsolete.contains(&key) {
+                self.problem(
+                    &key,
+                    "no import has recorded it: import without --shadows-only",
+                )?;
+            }
+        }
+        Ok(())
     }
 
     async fn copy_things(&mut self, page: &[Value]) -> Outcome {
@@ -86,7 +107,9 @@ impl Import {
         let attributes = serde_json::from_value::<Option<_>>(at(thing, "/attributes").clone());
         Ok(Action::Thing(Thing {
             type_name: thing_type(thing),
-            attributes: attributes.map_err(Failure::rejected)?.unwrap_or_default(),
+            attributes: attributes
+                .map_err(|error| Failure::Skipped(error.to_string()))?
+                .unwrap_or_default(),
             groups,
         }))
     }

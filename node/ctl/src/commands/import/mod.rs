@@ -46,6 +46,7 @@ type Step = fn(&mut Import) -> LocalBoxFuture<'_, Outcome>;
 
 /// A step runs again while it leaves a cursor. An item is copied after those that it needs, and deleted before them.
 const STEPS: &[Step] = &[
+    |import| Box::pin(import.check_release()),
     |import| Box::pin(import.choose_policy_storage()),
     |import| Box::pin(import.policies()),
     |import| Box::pin(import.types()),
@@ -53,6 +54,7 @@ const STEPS: &[Step] = &[
     |import| Box::pin(import.templates()),
     |import| Box::pin(import.things()),
     |import| Box::pin(import.certificates()),
+    |import| Box::pin(import.delete_inlined_policies()),
     |import| Box::pin(import.events()),
     |import| Box::pin(import.rules()),
     |import| Box::pin(import.deletions(RULE, "rules")),
@@ -65,7 +67,10 @@ const STEPS: &[Step] = &[
     |import| Box::pin(import.others()),
     |import| Box::pin(import.list_offline_devices()),
 ];
-const SHADOW_STEPS: &[Step] = &[|import| Box::pin(import.things())];
+const SHADOW_STEPS: &[Step] = &[
+    |import| Box::pin(import.check_release()),
+    |import| Box::pin(import.things()),
+];
 
 /// Subcommands of `umbel import`.
 #[derive(Debug, Subcommand)]
@@ -107,7 +112,7 @@ pub struct AwsArgs {
 
 #[derive(Clone, Debug, Args)]
 struct RepeatArgs {
-    /// Delete the earlier copies of items that this source has deleted. Certificates become inactive.
+    /// Delete the earlier copies of items that this source has deleted. Certificates become inactive. Items that are in use in Umbel also need --overwrite.
     #[arg(long)]
     delete: bool,
     /// Discard the changes made in Umbel to these items, such as `shadow/door-7`. Repeatable.

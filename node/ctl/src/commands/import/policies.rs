@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use umbel_core::{
     import::{Action, Failure, Fields, Key},
     policy::{self, ImportedPolicy, NO_PERMISSIONS_POLICY},
 };
 
 use super::{
-    Import, Outcome, POLICY,
+    Import, Outcome, POLICY, at,
     source::{GET_POLICY, Operation, operation, read_each},
     state::Entry,
     string,
@@ -29,8 +29,31 @@ const UNSHARED_TARGETS_MAX: usize = 4;
 const SHARED_MAX: u64 = 5_000;
 /// The journal's kind for policies that the catalog had before this run.
 const EXISTING: &str = "existing policy";
+/// The journal's kind for the topics on which catalog policies let a device receive under its name.
+const DOWNLINK: &str = "downlink topic";
+const DOWNLINKS_MAX: usize = 1_000;
 
 impl Import {
+    pub(super) async fn check_release(&mut self) -> Outcome {
+        let key = Key::new("cluster", "release");
+        let report = self.submit_one(&key, Ok(Action::CheckRelease)).await?;
+        let Some(failure) = report.failure else {
+            self.state.position.is_upgraded = true;
+            return Ok(());
+        };
+
+        let detail = format!(
+            "{}, so all policies go into the catalog, and imported shadows can fire rules and miss sinks: finish the upgrade first",
+            failure.detail()
+        );
+        for collection in ["rules", "sinks"] {
+            if !self.local_list(collection).await?.is_empty() {
+                return self.problem(&key, &detail);
+            }
+        }
+        self.warning(&key, &detail)
+    }
+
     /// Counts the policies before anything is written.
     pub(super) async fn choose_policy_storage(&mut self) -> Outcome {
         let mut count = 0;
@@ -44,20 +67,15 @@ impl Import {
             }
         }
 
-        let key = Key::new("cluster", "release");
-        let report = self.submit_one(&key, Ok(Action::CheckRelease)).await?;
-        if let Some(failure) = report.failure {
-            return self.warning(
-                &key,
-                &format!("all policies go into the catalog: {}", failure.detail()),
-            );
+        if !self.state.position.is_upgraded {
+            return Ok(());
         }
         self.state.position.prefers_inline = true;
         // An inline copy would hide the changes that users have made to the catalog policy.
         for policy in self.local_list("policies").await? {
             self.remember(
                 Key::new(EXISTING, string(&policy, "/name")),
-                Entry::Imported,
+                Entry::Policy(at(&policy, "/spec").to_string()),
             )?;
         }
         Ok(())
@@ -73,8 +91,9 @@ impl Import {
 
         let mut shared = Vec::new();
         for (name, is_shared) in names.into_iter().zip(placements) {
-            // An inline copy works for any policy, so unreadable targets are no problem.
-            if is_shared == Ok(true) {
+            // An inline copy works for any new policy, so unreadable targets are no problem.
+            let exists = self.state.get(EXISTING, &policy_name(&name)).is_some();
+            if is_shared.unwrap_or(exists) {
                 shared.push(name);
             } else {
                 self.remember(policy_key(&name), Entry::InlinePolicy { is_used: false })?;
@@ -85,18 +104,71 @@ impl Import {
 
     async fn belongs_in_catalog(&self, name: &str) -> Outcome<bool> {
         let position = &self.state.position;
-        if !position.prefers_inline || self.state.get(EXISTING, &policy_name(name)).is_some() {
+        if !position.prefers_inline {
             return Ok(true);
         }
-        if position
-            .counts
-            .get(POLICY)
-            .is_some_and(|count| *count >= SHARED_MAX)
-        {
+        if let Some(Entry::Policy(stored)) = self.state.get(EXISTING, &policy_name(name)) {
+            return Ok(
+                !(self.options.delete && Box::pin(self.can_move_inline(name, stored)).await?)
+            );
+        }
+        let count = position.counts.get(POLICY).copied().unwrap_or(0);
+        if count >= SHARED_MAX {
             return Ok(false);
         }
+
+        // Back ends may attach a rarely used policy later. Such policies get only half of the room.
         let (targets, _) = self.source.page(TARGETS, &[name], None).await?;
-        Ok(targets.len() > UNSHARED_TARGETS_MAX)
+        Ok(targets.len() > UNSHARED_TARGETS_MAX || targets.len() != 1 && count < SHARED_MAX / 2)
+    }
+
+    /// Whether a catalog policy has one target, and equals the source's.
+    async fn can_move_inline(&self, name: &str, stored: &str) -> Outcome<bool> {
+        let (targets, _) = self.source.page(TARGETS, &[name], None).await?;
+        if targets.len() != 1 {
+            return Ok(false);
+        }
+        let document = self.source.describe(GET_POLICY, name).await?;
+        let parse = |text: &str| serde_json::from_str::<Value>(text).ok();
+        Ok(policy::import(string(&document, ""))
+            .is_ok_and(|policy| parse(&policy.document) == parse(stored)))
+    }
+
+    /// Frees a catalog that an earlier import has filled with a policy per device.
+    pub(super) async fn delete_inlined_policies(&mut self) -> Outcome {
+        if !self.options.delete {
+            return Ok(());
+        }
+        let planned: Vec<_> = self
+            .state
+            .all(EXISTING)
+            .filter(|(name, _)| {
+                matches!(
+                    self.state.get(POLICY, name),
+                    Some(Entry::InlinePolicy { is_used: true })
+                )
+            })
+            .map(|(name, _)| (Key::new(POLICY, name), Ok(Action::DeleteInlined)))
+            .collect();
+        for (key, report) in self.submit(planned).await? {
+            self.list_findings(&key, &report)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a policy is the first with one of its device topics. Rules find those topics only in the catalog.
+    pub(super) fn add_downlinks(&mut self, imported: &ImportedPolicy) -> Outcome<bool> {
+        let mut is_first = false;
+        for topic in imported.policy.downlink_topics() {
+            if !topic.starts_with("$aws/")
+                && self.state.get(DOWNLINK, &topic).is_none()
+                && self.state.all(DOWNLINK).count() < DOWNLINKS_MAX
+            {
+                self.remember(Key::new(DOWNLINK, &topic), Entry::Imported)?;
+                is_first = true;
+            }
+        }
+        Ok(is_first)
     }
 
     pub(super) async fn copy_policies(&mut self, names: &[String]) -> Outcome {
@@ -105,6 +177,12 @@ impl Import {
             let key = policy_key(name);
             for warning in policy.iter().flat_map(|policy| &policy.warnings) {
                 self.warning(&key, warning)?;
+            }
+            if let Ok(policy) = &policy {
+                self.add_downlinks(policy)?;
+                for problem in &policy.problems {
+                    self.problem(&key, problem)?;
+                }
             }
             planned.push((
                 key,
@@ -184,6 +262,15 @@ impl Import {
     }
 
     pub(super) fn list_unused_policies(&mut self) -> Outcome {
+        let has_inline = self
+            .state
+            .all(POLICY)
+            .any(|(_, entry)| matches!(entry, Entry::InlinePolicy { .. }));
+        if self.state.position.prefers_inline && has_inline {
+            self.problem(&Key::new("cluster", "inline-policies"),
+"GetPolicy, AttachPolicy, CreatePolicyVersion, DeletePolicy and template parameters do not find inline policies: check your back ends, set `policy.inline` if they create a policy per device, and add `--ignore cluster/inline-policies`")?;
+        }
+
         let unused = self
             .state
             .all(POLICY)

@@ -1,17 +1,19 @@
 //! Copies types, groups, templates, the event configuration and rules.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 use umbel_core::{
     catalog::{EVENTS_SETTING, EventType},
-    import::{Action, Failure, Key},
+    import::{Action, Failure, Key, Report},
     policy,
+    rules::aws::{self, NamedSink},
 };
 
 use super::{
     GROUP, Import, Outcome, RULE, TEMPLATE, TYPE, at,
     policies::policy_name,
+    rules::RulePlan,
     source::{
         DESCRIBE_GROUP, DESCRIBE_TEMPLATE, GET_RULE, Operation, operation, read_each, unless_fatal,
     },
@@ -186,7 +188,7 @@ impl Import {
             },
         };
 
-        let mut policies = Vec::new();
+        let mut policies = default_policies(&mut document);
         let parts = document.get_mut("Resources").and_then(Value::as_object_mut);
         for (_, part) in parts.into_iter().flatten() {
             if let Some(Value::String(name)) = part.pointer_mut("/Properties/PolicyName") {
@@ -200,9 +202,14 @@ impl Import {
                         .as_str()
                         .map_or_else(|| inline.to_string(), str::to_owned),
                 )
-                && !imported.warnings.is_empty()
+                && !(imported.warnings.is_empty() && imported.problems.is_empty())
             {
-                self.warning(key, &imported.warnings.join("; "))?;
+                let report = Report {
+                    problems: imported.problems,
+                    warnings: imported.warnings,
+                    ..Report::default()
+                };
+                self.list_findings(key, &report)?;
                 *inline = imported.document.into();
             }
         }
@@ -210,9 +217,7 @@ impl Import {
         let is_enabled = at(template, "/enabled") == true;
         let is_first_connect = at(template, "/type") == "JITP";
         if is_enabled && !is_first_connect {
-            self.warning(
-                key,
-                "its new certificates expire after one year: the firmware must renew them",
+            self.problem(&Key::new("renewal", &key.name), "certificates from this template expire after one year: make the firmware renew them, and add `--ignore renewal`",
             )?;
         }
         let spec = json!({
@@ -288,6 +293,7 @@ impl Import {
             plans.push(plan.unwrap_or_default());
         }
 
+        Box::pin(self.test_sinks(&mut plans, &sinks)).await?;
         for (plan, (key, mut report)) in plans.into_iter().zip(self.submit(planned).await?) {
             let enabled = &self.state.position.events;
             if !plan.events.is_empty() && !plan.events.iter().any(|name| enabled.contains(*name)) {
@@ -305,6 +311,44 @@ impl Import {
             );
             report.warnings.extend(plan.warnings);
             self.record(key, report, Entry::Imported)?;
+        }
+        Ok(())
+    }
+
+    /// Tests each destination once. Omits webhooks, because their consumers would get a test event.
+    async fn test_sinks(&mut self, plans: &mut [RulePlan], sinks: &[NamedSink]) -> Outcome {
+        let mut users = BTreeMap::<_, Vec<usize>>::new();
+        for (index, plan) in plans.iter().enumerate() {
+            for action in aws::actions(&plan.spec) {
+                let sink = string(action, "/sink");
+                let is_testable = sinks
+                    .iter()
+                    .any(|(name, spec)| name == sink && at(spec, "/type") != "webhook");
+                if is_testable && at(&plan.spec, "/disabled") != true {
+                    let resource = at(action, "/resource").as_str().map(str::to_owned);
+                    users
+                        .entry((Key::new("sink", sink), resource))
+                        .or_default()
+                        .push(index);
+                }
+            }
+        }
+
+        for ((key, resource), indexes) in users {
+            let report = self
+                .submit_one(&key, Ok(Action::CheckSink { resource }))
+                .await?;
+            let Some(failure) = report.failure else {
+                continue;
+            };
+            for index in indexes {
+                if let Some(plan) = plans.get_mut(index) {
+                    plan.problems.push(format!(
+                        "the test of its {key} failed: {}",
+                        failure.detail()
+                    ));
+                }
+            }
         }
         Ok(())
     }
@@ -367,6 +411,24 @@ impl Import {
         self.state.position.unlisted.insert(kind.to_owned());
         Ok(Vec::new())
     }
+}
+
+/// Returns the policies that a template names in the defaults of parameters, and gives them their names in Umbel.
+fn default_policies(template: &mut Value) -> Vec<String> {
+    let parts = at(template, "/Resources").as_object().into_iter().flatten();
+    let pointers: BTreeSet<_> = parts
+        .filter_map(|(_, part)| at(part, "/Properties/PolicyName/Ref").as_str())
+        .map(|parameter| format!("/Parameters/{parameter}/Default"))
+        .collect();
+
+    let mut policies = Vec::new();
+    for pointer in pointers {
+        if let Some(Value::String(name)) = template.pointer_mut(&pointer) {
+            policies.push(name.clone());
+            *name = policy_name(name);
+        }
+    }
+    policies
 }
 
 fn resource(spec: &Value, requires: Vec<Key>) -> Action {

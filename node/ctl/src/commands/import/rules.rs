@@ -15,7 +15,7 @@ use umbel_core::{
     topic::Filter,
 };
 
-use super::Outcome;
+use super::{Outcome, at, string};
 use crate::commands::failure::CommandError;
 
 /// Topics that have messages only while their event type is on.
@@ -156,10 +156,13 @@ impl RuleOptions {
 
         let filter = parsed.filter.as_ref().map_or("#", Filter::as_str);
         plan.events = required_events(filter)?;
-        for action in aws::actions(&spec) {
+        // The spec stores no headers.
+        let listed = at(&payload, "/actions").as_array().into_iter().flatten();
+        let originals = listed.chain(payload.get("errorAction"));
+        for (action, original) in aws::actions(&spec).zip(originals) {
             if let Some(sink) = sinks.iter().find(|(sink, _)| action["sink"] == *sink) {
-                let original = &action["aws"];
                 plan.check_format(original, sink, self.replacement(name, original).is_some());
+                plan.check_settings(original, sink);
                 plan.check_delivery(filter, sink);
             }
         }
@@ -220,6 +223,28 @@ impl RulePlan {
             ));
         } else if matches!(kind, "http" | "kafka") && sink["format"] != "plain" {
             self.problems.push(format!("the sink `{name}` wraps the result, unlike AWS: set `format: plain`, or confirm the sink with --map-action"));
+        }
+    }
+
+    /// Lists the settings that the consumer of a mapped action would miss.
+    fn check_settings(&mut self, action: &Value, (name, sink): &NamedSink) {
+        let sent = at(sink, "/authorization_header")
+            .as_str()
+            .unwrap_or("authorization");
+        for header in at(action, "/http/headers").as_array().into_iter().flatten() {
+            let header = string(header, "/key");
+            let is_sent = header.eq_ignore_ascii_case("content-type")
+                || header.eq_ignore_ascii_case(sent) && at(sink, "/authorization").is_string();
+            if !is_sent {
+                self.problems.push(format!("the sink `{name}` does not send the header `{header}`: set its `authorization` and `authorization_header`"));
+            }
+        }
+        for setting in ["/http/auth", "/kafka/key", "/kafka/partition"] {
+            if !at(action, setting).is_null() {
+                self.problems.push(format!(
+                    "the sink `{name}` ignores `{setting}`: check the consumer, and add --ignore"
+                ));
+            }
         }
     }
 
@@ -301,5 +326,20 @@ mod tests {
         assert_eq!(required_events("$aws/events/job/#"), Ok(vec!["JOB"]));
         assert_eq!(required_events("$aws/events/#"), Ok(Vec::new()));
         assert!(plan("r", "SELECT * FROM '$aws/iotwireless/#'", &http).is_err());
+    }
+
+    #[test]
+    fn a_lost_header_or_key_is_a_problem() {
+        let spec = json!({"authorization": "set", "authorization_header": "X-Api-Key"});
+        let sink = ("hook".to_owned(), spec);
+        for (action, count) in [
+            (json!({"http": {"headers": [{"key": "x-api-key"}]}}), 0),
+            (json!({"http": {"headers": [{"key": "tenant"}]}}), 1),
+            (json!({"kafka": {"key": "a"}}), 1),
+        ] {
+            let mut plan = RulePlan::default();
+            plan.check_settings(&action, &sink);
+            assert_eq!(plan.problems.len(), count, "{action}");
+        }
     }
 }

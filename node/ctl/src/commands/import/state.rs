@@ -29,6 +29,8 @@ pub(super) struct Position {
     pub(super) warnings: u64,
     /// The sizes of the problems, the warnings and the journal.
     file_bytes: [u64; 3],
+    /// Every node runs release 0.4.
+    pub(super) is_upgraded: bool,
     /// The source has so many policies that only the shared ones go into the catalog.
     pub(super) prefers_inline: bool,
     /// The enabled event types.
