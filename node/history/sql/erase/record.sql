@@ -1,0 +1,1 @@
+INSERT INTO erasures (device, cutoff) FORMAT RowBinary

@@ -1,0 +1,1 @@
+INSERT INTO reports (device, at, received, sequence, layout, readings) FORMAT RowBinary
