@@ -23,6 +23,21 @@ backup: {}
 # Name of a Secret for the backup's passphrase and S3 key. Each of its keys becomes the file /etc/umbel/KEY.
 backupSecret: ""
 
+# Stores history in an existing ClickHouse. The chart does not install it.
+clickhouse:
+  # The HTTP endpoint of each replica, such as https://clickhouse-0.clickhouse:8443. Without any, history stays on the volumes.
+  urls: []
+  # Creates replicated tables. Required for more than one URL.
+  replicated: false
+  database: umbel
+  user: umbel
+  # Name of a Secret whose key `password` holds the user's password.
+  passwordSecret: ""
+  # Name of a Secret whose `ca.crt` verifies the servers. Default: the system's CAs.
+  caSecret: ""
+  # `spool` or `reject`. A spool is lost with its volume.
+  whenUnavailable: spool
+
 # Numbers of the pods that start without their node, for a restore or a recovery. Delete a pod to stop its node.
 maintenance: []
 # The previous release, such as "0.3". While it is set, `helm rollback` can undo an upgrade.

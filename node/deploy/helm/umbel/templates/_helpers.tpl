@@ -31,6 +31,26 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end -}}
 
+{{/* Variables, because `extraConfig` can have its own [history], and pods of release 0.3 also read the ConfigMap. */}}
+{{- define "umbel.clickhouseEnv" -}}
+{{- if not (kindIs "slice" .urls) -}}
+  {{- fail "clickhouse.urls must be a list: use --set 'clickhouse.urls={https://HOST:8443}'" -}}
+{{- end -}}
+{{- if and (gt (len .urls) 1) (not .replicated) -}}
+  {{- fail "clickhouse.urls has several servers: set clickhouse.replicated=true" -}}
+{{- end -}}
+{{- $keys := dict "URLS" .urls "REPLICATED" .replicated "DATABASE" .database "USER" .user -}}
+{{- if .passwordSecret }}{{ $_ := set $keys "PASSWORD_FILE" "/etc/umbel/clickhouse/password" }}{{ end -}}
+{{- if .caSecret }}{{ $_ := set $keys "CA" "/etc/umbel/clickhouse/ca.crt" }}{{ end -}}
+- { name: UMBEL__HISTORY__BACKEND, value: clickhouse }
+- { name: UMBEL__HISTORY__WHEN_UNAVAILABLE, value: {{ .whenUnavailable | default "spool" | quote }} }
+{{- range $key, $value := $keys }}
+{{- if $value }}
+- { name: UMBEL__HISTORY__CLICKHOUSE__{{ $key }}, value: {{ toJson $value | quote }} }
+{{- end }}
+{{- end }}
+{{- end -}}
+
 {{/* umbel.toml without `expected_nodes`. Only empty nodes read that key, so scaling must not restart the others. */}}
 {{- define "umbel.config" -}}
 {{- $any := ternary "[::]" "0.0.0.0" (.Values.ipv6 | default false) -}}

@@ -87,6 +87,9 @@ spec:
             - name: UMBEL__CLUSTER__HOLD_RELEASE
               value: {{ quote . }}
             {{- end }}
+            {{- if (.Values.clickhouse).urls }}
+            {{- include "umbel.clickhouseEnv" .Values.clickhouse | nindent 12 }}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -134,6 +137,18 @@ spec:
             sources:
               - configMap:
                   name: {{ include "umbel.name" . }}
+              {{- with (.Values.clickhouse).passwordSecret }}
+              - secret:
+                  name: {{ . }}
+                  items:
+                    - { key: password, path: clickhouse/password }
+              {{- end }}
+              {{- with (.Values.clickhouse).caSecret }}
+              - secret:
+                  name: {{ . }}
+                  items:
+                    - { key: ca.crt, path: clickhouse/ca.crt }
+              {{- end }}
               {{- with .Values.backupSecret }}
               - secret:
                   name: {{ . }}
