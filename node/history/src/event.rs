@@ -148,7 +148,7 @@ impl Event {
 }
 
 /// Presence states in the order of their stored numbers, starting at 1.
-const STATES: [Presence; 4] = [
+pub(crate) const STATES: [Presence; 4] = [
     Presence::Never,
     Presence::Online,
     Presence::Stale,
