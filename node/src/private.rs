@@ -21,6 +21,7 @@ const OWNED_ENTRIES: &[&str] = &[
     "certificates",
     "cluster",
     "history",
+    "history-spool",
     "local-admin-token",
     "lock",
     "log",

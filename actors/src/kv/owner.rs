@@ -63,9 +63,13 @@ impl KvStore {
         key: &str,
         update: impl FnOnce(Option<String>) -> String,
     ) -> Result<[Write; 2], Refused> {
+        rows(key, &update(Self::get_offline(ledger, key)?), Self::FOREVER)
+    }
+
+    /// Reads a permanent value while no fleet runs.
+    pub fn get_offline(ledger: &dyn Ledger, key: &str) -> Result<Option<String>, Refused> {
         let shard = ShardId::for_key(key, ledger.shards());
-        let stored = read(Rows::new(ledger, shard), key)?;
-        rows(key, &update(stored.map(|row| row.value)), Self::FOREVER)
+        Ok(read(Rows::new(ledger, shard), key)?.map(|row| row.value))
     }
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use umbel_core::{
     device::Admission,
     ids::{ClientId, DeviceId, ShardId},
-    streams::{HistoryPort, Latest, LatestValues, OnStored, Report, Stream},
+    streams::{HistoryPort, Latest, LatestValues, OnStored, SequencedReport, Stream},
 };
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     registry::DropReason,
     rpc::{Batch, Forwarded},
 };
-use crate::{fleet::LocalFleet, model::Refused, shard::Shard};
+use crate::{fleet::LocalFleet, model::Refused, rpc::RequestId, shard::Shard};
 
 /// The result of [`LocalFleet::ingest`].
 #[derive(Default)]
@@ -120,7 +120,7 @@ impl LocalFleet {
         shard: &Shard,
         batch: Batch,
         receipt: &Receipt,
-        kept: &mut Vec<Report>,
+        kept: &mut Vec<SequencedReport>,
     ) -> Option<Receipt> {
         // Do this before locking the values, which is last in the lock order.
         let registered = batch
@@ -134,14 +134,19 @@ impl LocalFleet {
         if let Some(first) = table.deduplicate(batch.id, receipt) {
             return Some(first);
         }
-        for (
-            Forwarded {
+        let erasures = self.common.erasures.read();
+
+        let sequences = first_sequence(batch.id)..;
+        for ((forwarded, is_registered), sequence) in
+            batch.reports.into_iter().zip(registered).zip(sequences)
+        {
+            let Forwarded {
                 report,
                 is_for_history,
-            },
-            is_registered,
-        ) in batch.reports.into_iter().zip(registered)
-        {
+            } = forwarded;
+            if report.received_at < erasures.cutoff(report.device.as_str()) {
+                continue;
+            }
             let added = if is_registered || is_open {
                 table
                     .add(&report, is_registered)
@@ -155,11 +160,16 @@ impl LocalFleet {
                 Err(why) => streams.dropped(&report, why),
             }
             if is_for_history && added.is_ok() {
-                kept.push(report);
+                kept.push(SequencedReport { report, sequence });
             }
         }
         None
     }
+}
+
+/// Leaves 16 bits for the index of a report in its batch.
+const fn first_sequence(batch: RequestId) -> u64 {
+    (batch.number << 24) | ((batch.gateway.0 & 0xff) << 16)
 }
 
 impl Shard {

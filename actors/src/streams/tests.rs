@@ -10,8 +10,8 @@ use umbel_core::{
     message::{Message, Qos},
     query::Query,
     streams::{
-        Author, Event, Failure, HistoryPort, Latest, NotStored, OnStored, Readings, Report, Status,
-        TELEMETRY,
+        Author, Event, Failure, HistoryPort, Latest, NotStored, OnStored, Readings, Report,
+        SequencedReport, Status, TELEMETRY,
     },
     time::Timestamp,
 };
@@ -36,9 +36,11 @@ use crate::{
 struct History(Mutex<Vec<Report>>, Mutex<Vec<OnStored>>);
 
 impl HistoryPort for History {
-    fn append(&self, reports: Vec<Report>, on_stored: Option<OnStored>) {
+    fn append(&self, reports: Vec<SequencedReport>, on_stored: Option<OnStored>) {
         self.1.lock().extend(on_stored);
-        self.0.lock().extend(reports);
+        self.0
+            .lock()
+            .extend(reports.into_iter().map(|one| one.report));
     }
 }
 
@@ -257,6 +259,32 @@ async fn latest_values_follow_their_shard_and_saved_ones_survive_a_kill() {
     for (id, expected) in all.into_iter().zip([Some(5.0), None, Some(5.0)]) {
         wait_for_latest(&net, 1, id, expected).await;
     }
+}
+
+#[tokio::test]
+async fn erased_values_return_neither_from_a_delayed_report_nor_from_a_checkpoint() {
+    let net = TestCluster::new(3).await;
+    let history = History::attach(&net, 3);
+    net.set_all_owners(Some(2));
+    report(&net, 1, "d", 5);
+    wait_for_latest(&net, 2, "d", Some(5.0)).await;
+    net.router(2)
+        .save_latest_values(Duration::from_secs(10))
+        .await;
+
+    let router = net.router(1);
+    let cutoff = net.clock.shared() + Duration::from_millis(1);
+    let erasure = router.record_erasure(&device("d"), cutoff).await.unwrap();
+    router.clear_erased_device(erasure).await.unwrap();
+    report(&net, 1, "d", 6);
+    net.clock.advance(Duration::from_millis(1));
+    publish(&net, 1, "d", r#"{"later":1}"#.to_owned());
+    assert_eq!(history.values(2).await, [5.0]);
+    wait_for_latest(&net, 2, "d", None).await;
+
+    net.kill(2);
+    net.set_all_owners(Some(3));
+    wait_for_latest(&net, 3, "d", None).await;
 }
 
 #[tokio::test]

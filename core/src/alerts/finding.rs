@@ -317,6 +317,11 @@ impl Finding {
         )
     }
 
+    /// A problem with the external history store. All nodes share it, so it is one group.
+    pub fn for_history_store(warning: &str) -> Self {
+        Self::new("history-store", Level::Breached, warning)
+    }
+
     /// The state of the firmware files, as a separate group of the rule for nodes.
     pub fn for_firmware(is_healthy: bool, summary: &str) -> Self {
         let level = if is_healthy {

@@ -7,6 +7,7 @@
 
 mod decoder;
 mod definition;
+mod erasure;
 mod error;
 mod frame;
 mod json;
@@ -30,11 +31,12 @@ pub use decoder::{Decoder, REPORTS_MAX, Sample};
 pub use definition::{
     Author, Decoded, F2_SENSORS, HEARTBEATS, STREAM_PREFIX, Stream, TELEMETRY, parse_basic_ingest,
 };
+pub use erasure::{Erasure, ErasureLog, ErasurePage, ErasureProgress};
 pub use error::DecodeError;
 pub use latest::{Latest, LatestValues, Layouts, METRICS_MAX};
 pub use ports::{
-    HistoryPort, NotStored, OnStored, RowIds, SinkPort, SpoolFuture, SpoolRetry, StreamOutput,
-    join_spools,
+    HistoryPort, NotStored, OnStored, RowIds, SequencedReport, SinkPort, SpoolFuture, SpoolRetry,
+    StreamOutput, join_spools,
 };
 pub use provenance::{Provenance, Publisher};
 pub use repair::repair_payload;

@@ -96,11 +96,20 @@ pub trait SinkPort: Send + Sync {
     fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool>;
 }
 
+/// A report on its way to history.
+#[derive(Debug)]
+pub struct SequencedReport {
+    pub report: Report,
+    /// Orders and distinguishes a device's reports of one millisecond. The next owner of a shard
+    /// computes the same value for a retried batch.
+    pub sequence: u64,
+}
+
 /// The interface to a node's history store.
 pub trait HistoryPort: Send + Sync {
     /// Appends reports of devices that this node owns, in arrival order per device. Must not block:
     /// overflow is dropped and counted. A report may be duplicated after a shard moves.
     ///
     /// `on_stored` gets `Ok` once all reports would survive the death of the process.
-    fn append(&self, reports: Vec<Report>, on_stored: Option<OnStored>);
+    fn append(&self, reports: Vec<SequencedReport>, on_stored: Option<OnStored>);
 }

@@ -396,6 +396,13 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} drops history: {{ $labels.reason }}'
           action: 'check its log, its free disk space, and `history.max_size`'
+      - alert: UmbelClickHouseFails
+        expr: umbel_history_clickhouse_failing > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: '{{ $labels.instance }} cannot use a ClickHouse server'
+          action: '`umbel ctl nodes` shows the cause; fix it before the history spool is full'
       - alert: UmbelHistoryLosesFiles
         expr: >-
           sum by (instance) (increase(umbel_history_evicted_files_total[1h])

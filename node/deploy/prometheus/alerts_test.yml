@@ -27,6 +27,20 @@ tests:
               summary: 'a deleted history before the end of its retention period, or found it damaged'
               action: 'its log names the files and the reason'
 
+  - name: a lasting ClickHouse failure fires an alert
+    interval: 1m
+    input_series:
+      - { series: 'umbel_history_clickhouse_failing{job="umbel", instance="a"}', values: '1x10' }
+    alert_rule_test:
+      - { alertname: UmbelClickHouseFails, eval_time: 4m, exp_alerts: [] }
+      - alertname: UmbelClickHouseFails
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: umbel, instance: a }
+            exp_annotations:
+              summary: 'a cannot use a ClickHouse server'
+              action: '`umbel ctl nodes` shows the cause; fix it before the history spool is full'
+
   - name: a node that stalls for minutes fires an alert, but a brief stall does not
     interval: 1m
     input_series:

@@ -17,6 +17,7 @@
 //! This crate deliberately has no knowledge of the cluster or of permissions, and no clock of its own.
 
 pub mod archive;
+pub mod clickhouse;
 mod codec;
 mod error;
 mod event;
@@ -27,6 +28,7 @@ mod key;
 pub mod metrics;
 mod partition;
 mod path;
+mod purge;
 mod query;
 mod read;
 mod snapshot;

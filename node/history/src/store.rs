@@ -11,7 +11,7 @@ use std::{
 use metrics::counter;
 use parking_lot::{Condvar, Mutex, RwLock};
 use umbel_core::{
-    streams::{NotStored, OnStored, Readings},
+    streams::{ErasureLog, NotStored, OnStored, Readings},
     supervision::run_critical,
     time::Timestamp,
 };
@@ -23,6 +23,7 @@ use crate::{
     head::Head,
     metrics::{DROPPED, QUEUE_FULL},
     path::{RESTORED, store_root},
+    purge::PurgeProgress,
     query::{Query, QueryResult},
     read,
     write::Writer,
@@ -35,7 +36,7 @@ const LINGER: Duration = Duration::from_millis(20);
 /// Maximum time that a query waits for journal replay after startup.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The end of the year 9999. Later times are clamped to it.
-const TIME_MAX: u64 = 253_402_300_799_999;
+pub(crate) const TIME_MAX: u64 = 253_402_300_799_999;
 
 /// Location, retention and size limits of the history.
 #[derive(Clone, Debug)]
@@ -58,6 +59,16 @@ pub struct Config {
 }
 
 impl Config {
+    pub(crate) fn check_space(&self, environment: &dyn Environment, bytes: u64) -> io::Result<()> {
+        let usable = environment.free_bytes().saturating_sub(self.free_bytes_min);
+        if bytes > usable {
+            let why =
+                format!("the history needs {bytes} bytes, and the disk has {usable} to spare");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        Ok(())
+    }
+
     pub(crate) const fn retention(&self, part: Part) -> Duration {
         match part {
             Part::Samples => self.keep_raw,
@@ -73,6 +84,10 @@ pub trait Environment: Send + Sync + 'static {
     fn now(&self) -> Timestamp;
     /// Returns the free space on the disk of [`Config::folder`].
     fn free_bytes(&self) -> u64;
+    /// Returns the node's copy of the erasure log.
+    fn erasures(&self) -> Arc<RwLock<ErasureLog>> {
+        Arc::default()
+    }
 }
 
 /// Records keyed by device and time.
@@ -80,6 +95,9 @@ pub trait Environment: Send + Sync + 'static {
 pub(crate) struct Table {
     pub(crate) folder: Folder,
     pub(crate) head: RwLock<Head>,
+    pub(crate) erasures: Arc<RwLock<ErasureLog>>,
+    /// Held while a flush or a purge writes to today's file.
+    pub(crate) flush_lock: Mutex<()>,
 }
 
 /// State shared by the writer and the readers.
@@ -90,6 +108,10 @@ pub(crate) struct Shared {
     pub(crate) changes: Arc<Table>,
     pub(crate) events: Arc<Table>,
     pub(crate) hourly: Folder,
+    pub(crate) erasures: Arc<RwLock<ErasureLog>>,
+    /// Held during a rollup step or a purge. Both write to the files of past days.
+    pub(crate) rollup_lock: Mutex<()>,
+    pub(crate) purge: PurgeProgress,
     queue: Mutex<Queue>,
     /// Signals new work to the writer.
     work: Condvar,
@@ -103,6 +125,8 @@ impl Shared {
             Arc::new(Table {
                 folder: Folder::new(&config.folder, part),
                 head: RwLock::default(),
+                erasures: environment.erasures(),
+                flush_lock: Mutex::default(),
             })
         };
         Self {
@@ -110,6 +134,9 @@ impl Shared {
             changes: table(Part::Changes),
             events: table(Part::Events),
             hourly: Folder::new(&config.folder, Part::Hourly),
+            erasures: environment.erasures(),
+            rollup_lock: Mutex::default(),
+            purge: PurgeProgress::default(),
             config,
             environment,
             queue: Mutex::default(),
@@ -125,6 +152,11 @@ impl Shared {
             Part::Events => Some(&self.events),
             Part::Hourly => None,
         }
+    }
+
+    /// Returns the earliest arrival time of a device's records that is not erased.
+    pub(crate) fn cutoff(&self, device: &str) -> Timestamp {
+        self.erasures.read().cutoff(device)
     }
 
     pub(crate) fn folder(&self, part: Part) -> &Folder {
@@ -166,10 +198,10 @@ impl Queue {
 
 /// The history store of one node. Dropping it stops the writer.
 pub struct History {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
     /// The stores from a backup. They get no new records.
-    restored: Vec<Self>,
+    pub(crate) restored: Vec<Self>,
 }
 
 impl History {

@@ -32,10 +32,11 @@ pub enum Kind {
     IdentityProvider,
     CursorExpired,
     CursorInvalid,
+    HistoryUnavailable,
 }
 
 impl Kind {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::InvalidRequest,
         Self::Unauthorized,
         Self::Forbidden,
@@ -59,6 +60,7 @@ impl Kind {
         Self::IdentityProvider,
         Self::CursorExpired,
         Self::CursorInvalid,
+        Self::HistoryUnavailable,
     ];
 
     /// The stable name.
@@ -86,6 +88,7 @@ impl Kind {
             | Self::NoQuorum
             | Self::StorageFull
             | Self::Quarantined
+            | Self::HistoryUnavailable
             | Self::Stopping => StatusCode::SERVICE_UNAVAILABLE,
             // Not 503, which guarantees that the request had no effect.
             Self::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
@@ -119,6 +122,7 @@ impl Kind {
             Self::IdentityProvider => "Identity provider error",
             Self::CursorExpired => "The cursor has expired",
             Self::CursorInvalid => "The cursor belongs to another change log",
+            Self::HistoryUnavailable => "History is unavailable",
         }
     }
 
@@ -159,6 +163,9 @@ impl Kind {
                 "Reads continue. Writes resume without a restart when space is available."
             },
             Self::Quarantined => "The device's actor failed repeatedly. See /api/v1/quarantine.",
+            Self::HistoryUnavailable => {
+                "Check the ClickHouse servers, and retry after the delay in `Retry-After`."
+            },
             Self::Stopping => "Use another node, or retry after the delay in `Retry-After`.",
             Self::OutcomeUnknown => {
                 "The request was applied once or not at all, for example because a node failed. If the response has `Retry-After`, the \
@@ -176,7 +183,7 @@ impl Kind {
     pub const fn retry_after_seconds(self) -> Option<u32> {
         match self {
             Self::TooManyRequests | Self::Overloaded | Self::NotOwner | Self::NoQuorum => Some(1),
-            Self::Stopping => Some(5),
+            Self::Stopping | Self::HistoryUnavailable => Some(5),
             Self::StorageFull | Self::Quarantined => Some(30),
             Self::InvalidRequest
             | Self::Unauthorized

@@ -35,3 +35,4 @@ pub use connection::check;
 pub use host::{BridgePublishError, DecryptedSink, DiskHeadroom, Host};
 pub use queue::handover::Backlog;
 pub use sinks::{SinkDefinition, Sinks};
+pub use spool::{Losses, Position as SpoolPosition, Spool, SpoolBatch};

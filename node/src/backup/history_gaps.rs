@@ -11,7 +11,7 @@ use umbel_core::{
 };
 use umbel_services::{
     backup::format::{HistoryOrigin, Omission},
-    history::RestoreGap,
+    history::{LocalData, RestoreGap},
 };
 use umbel_storage::Ledger;
 
@@ -23,10 +23,19 @@ pub(super) async fn record(
     ledger: &Arc<dyn Ledger>,
     archive: &Archive,
     history: &umbel_history::Config,
+    reads_clickhouse: bool,
     now: Timestamp,
 ) -> Result<String> {
     let shard = ShardId::for_key(RestoreGap::KEY, ledger.shards());
-    let mut gaps = find(archive, shard, now);
+    let backed_up_at = Timestamp::from_millis(archive.manifest.created_at);
+    let mut gaps = Vec::new();
+    for gap in find(archive, shard, now) {
+        let stored = KvStore::get_offline(ledger.as_ref(), &LocalData::key(gap.node))?;
+        let is_applicable = reads_clickhouse && !archive.omitted_shards.contains(&shard.0);
+        let local = LocalData::parse(stored.as_deref()).filter(|_| is_applicable);
+        gaps.extend(outside_clickhouse(gap, local, backed_up_at));
+    }
+
     let retention = history
         .keep_hourly
         .max(history.keep_raw)
@@ -50,6 +59,33 @@ pub(super) async fn record(
         "\nThe history {range} can be incomplete. Queries of that time list the former nodes in `lost_nodes`. \
          Samples with an older timestamp that arrived in that time can be missing too."
     ))
+}
+
+/// Removes the time for which ClickHouse has the node's history. After the backup, the node may have
+/// spooled reports.
+fn outside_clickhouse(
+    gap: RestoreGap,
+    local: Option<LocalData>,
+    backed_up_at: Timestamp,
+) -> Vec<RestoreGap> {
+    match local {
+        None => vec![gap],
+        // No backup contains a spool.
+        Some(local) if local.has_backlog => vec![RestoreGap {
+            from: gap.from.min(local.embedded_until),
+            ..gap
+        }],
+        Some(local) => vec![
+            RestoreGap {
+                to: gap.to.min(local.embedded_until),
+                ..gap
+            },
+            RestoreGap {
+                from: backed_up_at,
+                ..gap
+            },
+        ],
+    }
 }
 
 /// `list_shard` stores the gaps of earlier restores.
@@ -91,6 +127,30 @@ mod tests {
     use umbel_services::backup::format::Frame;
 
     use super::*;
+
+    #[test]
+    fn history_in_clickhouse_is_no_gap() {
+        let at = Timestamp::from_millis;
+        let gap = |from, to| RestoreGap {
+            node: NodeId(1),
+            from: at(from),
+            to: at(to),
+        };
+        let local = |has_backlog| LocalData {
+            admitted_at: at(1),
+            embedded_until: at(20),
+            has_backlog,
+        };
+
+        assert_eq!(
+            outside_clickhouse(gap(0, 90), Some(local(false)), at(50)),
+            [gap(0, 20), gap(50, 90)]
+        );
+        assert_eq!(
+            outside_clickhouse(gap(50, 90), Some(local(true)), at(50)),
+            [gap(20, 90)]
+        );
+    }
 
     #[test]
     fn a_gap_starts_at_the_backup_only_if_the_backup_has_the_whole_history() {

@@ -243,8 +243,10 @@ async fn fill(
     // The hold must be newer than the backup's commands, even if this machine's clock is behind.
     let catalog = store.catalog(now.max(created_at))?;
     if let Some(history) = &config.history {
+        let has_clickhouse = config.clickhouse.is_some();
+        let end = now.max(created_at);
         restored.files +=
-            &history_gaps::record(&ledger, archive, &history.store, now.max(created_at)).await?;
+            &history_gaps::record(&ledger, archive, &history.store, has_clickhouse, end).await?;
     }
     restored.files += &check_firmware(&catalog, &config.node.data_dir).await?;
     restored.unfinished = unfinished::list(&ledger, &catalog)?;

@@ -8,7 +8,11 @@ use umbel_core::streams::SinkPort;
 use umbel_engine::EngineConfig;
 use umbel_mqtt::broker::{self, Broker};
 use umbel_services::{
-    events::LocalMedia, history::LocalHistory, identity::AccessControl, sinks::SinkRunner, streams,
+    events::LocalMedia,
+    history::{ClickHouse, LocalHistory},
+    identity::AccessControl,
+    sinks::SinkRunner,
+    streams,
 };
 use umbel_storage::Ledger;
 
@@ -51,8 +55,10 @@ impl Engine {
         broker.set_will_authorizer(Box::new(move |client, session| {
             judge.policy_of(client, session)
         }));
+        let clickhouse = config.clickhouse.as_deref();
         let history = LocalHistory::start(
             config.history.clone(),
+            clickhouse.map(|settings| ClickHouse::start(settings, &cluster.nodes)),
             &config.node.data_dir,
             router.local(),
             clock,

@@ -300,6 +300,9 @@ fn start_tasks(
     tasks.extend(services.cluster.start_handover_tasks());
     tasks.extend(services.cluster.start_history_archive());
     tasks.push(services.history.load_restore_gaps());
+    tasks.push(services.history.erasures.start());
+    tasks.push(services.history.publish_local_data());
+    tasks.extend(services.history.start_clickhouse_maintenance());
     tasks.push(umbel_services::artifacts::start(&services.cluster));
     tasks.push(services.alerts.start(endpoints.api, endpoints.http));
     tasks

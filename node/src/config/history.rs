@@ -7,9 +7,10 @@ use umbel_services::history::HistorySettings;
 
 use super::{
     ConfigError,
+    clickhouse::ClickHouse,
     raw::{NodeRole, Raw},
     resolve::invalid_value,
-    schema::{self, section},
+    schema::{self, choices, section},
     units::{Size, Span},
 };
 
@@ -20,12 +21,41 @@ const MIB: u64 = 1 << 20;
 /// between writes, and the log may grow meanwhile.
 const HEADROOM: u64 = 64 * MIB;
 
+choices! {
+    /// The store for new history.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub(super) enum Backend {
+        /// Files in the data directory of each node.
+        Embedded,
+        /// The servers in `[history.clickhouse]`.
+        Clickhouse,
+    }
+}
+
+choices! {
+    /// The handling of reports while ClickHouse is unavailable.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub(super) enum WhenUnavailable {
+        /// The node stores reports on its disk and acknowledges them. They are lost if that disk fails before ClickHouse is back.
+        Spool,
+        /// The node rejects reports, and devices must resend them.
+        Reject,
+    }
+}
+
 section!(
-    /// History of the metrics, presence and events of the devices that this node owns. It is stored in `history` in the data
-    /// directory.
+    /// History of the metrics, presence and events of the devices that this node owns. The embedded store is the folder
+    /// `history` in the data directory.
     History {
         /// Whether the node records history. A node without the `shards` role has none to record.
         enabled: bool = true,
+        /// The store for new history. Existing history stays readable. `max_size`, `memory` and `archive` apply only to the
+        /// embedded store.
+        backend: Backend = Backend::Embedded,
+        /// The handling of reports while ClickHouse is unavailable.
+        when_unavailable: WhenUnavailable = WhenUnavailable::Spool,
         /// Retention of raw samples, counted from their arrival. Umbel deletes whole days, so a sample can stay up to a day
         /// longer.
         keep_raw: Span = Span(DAY.saturating_mul(7)),
@@ -41,11 +71,25 @@ section!(
         /// Whether the node copies the files of past days to the S3 store in `[media]`. Queries read these copies if the node is
         /// down or has lost its disk. Use the same value on all nodes.
         archive: bool = false,
+        /// The connection to ClickHouse.
+        clickhouse: ClickHouse = ClickHouse::default(),
     }
 );
 
 /// `None` if this node keeps no history.
 pub(super) fn resolve(raw: &Raw) -> Result<Option<HistorySettings>, ConfigError> {
+    let history = &raw.history;
+    let store = store(raw)?;
+    let archive = history.archive.then(|| {
+        let detail = "needs an S3 store: set `media.s3_endpoint` and `media.s3_bucket`";
+        super::events::bucket(&raw.media)?.ok_or_else(|| invalid_value("history.archive", detail))
+    });
+    let archive = archive.transpose()?;
+    let owns_devices = raw.cluster.roles.contains(&NodeRole::Shards);
+    Ok((history.enabled && owns_devices).then_some(HistorySettings { store, archive }))
+}
+
+pub(super) fn store(raw: &Raw) -> Result<umbel_history::Config, ConfigError> {
     let history = &raw.history;
     for (key, keep) in [
         ("history.keep_raw", history.keep_raw),
@@ -67,7 +111,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<HistorySettings>, ConfigError>
         }
     }
     let reserve = raw.storage.reserve.0;
-    let store = umbel_history::Config {
+    Ok(umbel_history::Config {
         folder: raw.node.data_dir.join("history"),
         keep_raw: history.keep_raw.0,
         keep_hourly: history.keep_hourly.0,
@@ -75,12 +119,5 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<HistorySettings>, ConfigError>
         bytes_max,
         free_bytes_min: reserve.saturating_add(reserve.max(HEADROOM)),
         memory_bytes_max: usize::try_from(history.memory.0).unwrap_or(usize::MAX),
-    };
-    let archive = history.archive.then(|| {
-        let detail = "needs an S3 store: set `media.s3_endpoint` and `media.s3_bucket`";
-        super::events::bucket(&raw.media)?.ok_or_else(|| invalid_value("history.archive", detail))
-    });
-    let archive = archive.transpose()?;
-    let owns_devices = raw.cluster.roles.contains(&NodeRole::Shards);
-    Ok((history.enabled && owns_devices).then_some(HistorySettings { store, archive }))
+    })
 }

@@ -78,6 +78,11 @@ impl LoadedConfig {
             ("backup.s3_secret_key_file", &backup.s3_secret_key_file),
             ("backup.s3_ca", &backup.s3_ca),
         ];
+        let clickhouse = &self.raw.history.clickhouse;
+        let clickhouse = [
+            (super::clickhouse::PASSWORD_FILE, &clickhouse.password_file),
+            (super::clickhouse::CA, &clickhouse.ca),
+        ];
         let cluster = [(
             "cluster.bootstrap_secret_file",
             &self.raw.cluster.bootstrap_secret_file,
@@ -93,6 +98,7 @@ impl LoadedConfig {
             .chain(cameras)
             .chain(media)
             .chain(backup)
+            .chain(clickhouse)
             .chain(cluster)
             .chain(policies)
             .map(|(key, path)| (key.to_owned(), path));
@@ -257,9 +263,9 @@ fn record_origins(
         } else {
             format!("{prefix}.{key}")
         };
-        // A table in a section is the value of one key.
+        // Any other table is the value of one key.
         if let Value::Table(inner) = value
-            && prefix.is_empty()
+            && raw::is_section(&path)
         {
             record_origins(inner, &path, origin, origins);
         } else {
@@ -282,17 +288,18 @@ fn overlay(
         detail: detail.to_owned(),
     };
     let path = name.get(PREFIX.len()..).unwrap_or_default().to_lowercase();
-    let Some((section, key)) = path.split_once("__") else {
+    let path = path.replace("__", ".");
+    let nested = path
+        .rsplit_once('.')
+        .filter(|(section, _)| raw::is_section(section));
+    let Some((section, key)) = nested.or_else(|| path.split_once('.')) else {
         return Err(syntax("expected UMBEL__SECTION__KEY"));
     };
-    let entry = table
-        .entry(section)
-        .or_insert_with(|| Value::Table(Table::new()));
-    if !entry.is_table() {
+    if section_mut(table, section).is_none() {
         return Err(syntax("names a list; lists are written in the file"));
     }
     let mut with = |value: Value| {
-        if let Some(inner) = table.get_mut(section).and_then(Value::as_table_mut) {
+        if let Some(inner) = section_mut(table, section) {
             inner.insert(key.to_owned(), value);
         }
         typed(table, place)
@@ -312,4 +319,14 @@ fn overlay(
     let origin = Origin::Environment(name.to_owned());
     origins.insert(format!("{section}.{key}"), origin);
     Ok(raw)
+}
+
+/// Creates the section if it is missing. Returns `None` if the dotted path names a list.
+fn section_mut<'a>(table: &'a mut Table, path: &str) -> Option<&'a mut Table> {
+    path.split('.').try_fold(table, |table, name| {
+        table
+            .entry(name)
+            .or_insert_with(|| Value::Table(Table::new()))
+            .as_table_mut()
+    })
 }

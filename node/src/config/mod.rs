@@ -8,6 +8,7 @@ mod addresses;
 mod backup;
 mod cameras;
 mod changes;
+mod clickhouse;
 mod cluster;
 mod events;
 mod f2_certificates;

@@ -14,14 +14,17 @@ use super::{
 
 /// Defines the struct for the whole file and the schema of its sections.
 macro_rules! file {
-    ($($section:ident: $type:ty,)*) => {
+    ($($section:ident: $type:ty $({ $inner:ident: $inner_type:ty })?,)*) => {
         /// The whole file.
         #[derive(Clone, Debug, Default, Serialize, Deserialize)]
         #[serde(deny_unknown_fields, default)]
         pub(super) struct Raw { $(pub(super) $section: $type,)* }
 
         /// All sections, in documentation order.
-        pub(super) const SECTIONS: &[schema::Described] = &[$(schema::Described::of::<$type>(stringify!($section)),)*];
+        pub(super) const SECTIONS: &[schema::Described] = &[$(
+            schema::Described::of::<$type>(stringify!($section)),
+            $(schema::Described::of::<$inner_type>(concat!(stringify!($section), ".", stringify!($inner))),)?
+        )*];
     };
 }
 
@@ -38,7 +41,7 @@ file! {
     memory: super::memory::Memory,
     storage: Storage,
     changes: super::changes::Changes,
-    history: super::history::History,
+    history: super::history::History { clickhouse: super::clickhouse::ClickHouse },
     events: super::events::Events,
     media: super::events::Media,
     faces: super::events::Faces,
@@ -56,6 +59,11 @@ file! {
     log: Log,
     listener: Vec<Listener>,
     user: Vec<User>,
+}
+
+/// Returns whether a dotted path names a section, and not a key.
+pub(super) fn is_section(path: &str) -> bool {
+    SECTIONS.iter().any(|section| section.name == path)
 }
 
 const fn seconds(n: u64) -> Span {

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use toml::{Table, Value};
 
 use super::{
-    raw::{Raw, SECTIONS},
+    raw::{Raw, SECTIONS, is_section},
     schema::{Described, Key},
 };
 
@@ -32,7 +32,9 @@ pub fn reference() -> String {
     let mut page = HEAD.to_owned();
     let defaults = Table::try_from(Raw::default()).unwrap_or_default();
     for section in SECTIONS {
-        let defaults = defaults.get(section.name).and_then(Value::as_table);
+        let defaults = section.name.split('.').try_fold(&defaults, |table, name| {
+            table.get(name).and_then(Value::as_table)
+        });
         write_section(&mut page, section, defaults);
     }
     page
@@ -52,7 +54,7 @@ fn write_section(page: &mut String, section: &Described, defaults: Option<&Table
     } else {
         line("| key | type | default | variable | meaning |\n| --- | --- | --- | --- | --- |");
     }
-    for key in section.keys {
+    for key in own_keys(section) {
         let (kind, meaning) = ((key.kind)(), prose(key.doc).replace('|', "\\|"));
         let default = default_of(key, section, defaults);
         let variable = if section.is_list {
@@ -73,6 +75,12 @@ fn write_section(page: &mut String, section: &Described, defaults: Option<&Table
     }
 }
 
+/// Omits nested sections, which have their own table.
+fn own_keys(section: &Described) -> impl Iterator<Item = &Key> {
+    let keys = section.keys.iter();
+    keys.filter(move |key| !is_section(&format!("{}.{}", section.name, key.name)))
+}
+
 fn default_of(key: &Key, section: &Described, defaults: Option<&Table>) -> String {
     let default = defaults.and_then(|defaults| defaults.get(key.name));
     match (default, key.absent) {
@@ -85,7 +93,9 @@ fn default_of(key: &Key, section: &Described, defaults: Option<&Table>) -> Strin
 
 /// Returns the environment variable that sets a key.
 fn variable(section: &str, key: &str) -> String {
-    format!("UMBEL__{section}__{key}").to_uppercase()
+    format!("UMBEL__{section}__{key}")
+        .replace('.', "__")
+        .to_uppercase()
 }
 
 /// Joins the lines of a doc comment.
@@ -103,7 +113,7 @@ mod tests {
         let page = reference();
         for section in SECTIONS {
             assert!(!prose(section.doc).is_empty(), "{}", section.name);
-            for key in section.keys {
+            for key in own_keys(section) {
                 assert!(!prose(key.doc).is_empty(), "{}.{}", section.name, key.name);
                 assert!(
                     page.contains(&format!("| `{}` |", key.name)),

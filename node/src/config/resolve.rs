@@ -62,6 +62,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         storage: storage(raw)?,
         changes: super::changes::resolve(raw)?,
         history: super::history::resolve(raw)?,
+        clickhouse: super::clickhouse::resolve(raw)?.map(Box::new),
         events: Box::new(super::events::resolve(raw)?),
         backup: super::backup::resolve(raw)?.map(Box::new),
         tls_reload_interval: Some(raw.tls.reload_interval.0).filter(|span| !span.is_zero()),

@@ -39,6 +39,7 @@ pub struct Config {
     pub changes: umbel_actors::changes::ChangeLogConfig,
     /// `None` if this node stores no history.
     pub history: Option<umbel_services::history::HistorySettings>,
+    pub clickhouse: Option<Box<umbel_services::history::ClickHouseSettings>>,
     /// Storage of device events and media.
     pub events: Box<super::DeviceEvents>,
     /// `None` without scheduled backups.
@@ -83,13 +84,14 @@ pub struct ConfiguredResource {
 }
 
 impl Config {
-    /// Detaches the node from the cluster, the archive and the backups that the configuration names,
-    /// because they may be those of production.
+    /// Detaches the node from the cluster, the archive, ClickHouse and the backups that the
+    /// configuration names, because they may be those of production.
     pub(crate) fn isolate_for_drill(&mut self) {
         self.node.is_drill = true;
         self.cluster.link = None;
         self.cluster.hold_release = None;
         self.backup = None;
+        self.clickhouse = None;
         if let Some(history) = &mut self.history {
             history.archive = None;
         }

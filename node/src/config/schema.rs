@@ -195,14 +195,14 @@ macro_rules! choices {
         $(#[doc = $doc:literal])*
         #[derive($($derive:tt)*)]
         #[serde($($serde:tt)*)]
-        pub enum $name:ident {
+        $visibility:vis enum $name:ident {
             $($(#[doc = $variant_doc:literal])* $(#[default $($default:tt)?])? $variant:ident,)*
         }
     ) => {
         $(#[doc = $doc])*
         #[derive($($derive)*)]
         #[serde($($serde)*)]
-        pub enum $name { $($(#[doc = $variant_doc])* $(#[default $($default)?])? $variant,)* }
+        $visibility enum $name { $($(#[doc = $variant_doc])* $(#[default $($default)?])? $variant,)* }
 
         impl schema::Kind for $name {
             const CHOICES: &'static [schema::Choice] = &[$(schema::Choice {

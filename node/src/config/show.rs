@@ -4,7 +4,10 @@ use std::fmt::Write;
 
 use toml::{Table, Value};
 
-use super::{LoadedConfig, Origin, raw::SECTIONS};
+use super::{
+    LoadedConfig, Origin,
+    raw::{SECTIONS, is_section},
+};
 
 /// Renders all effective values with secrets redacted. If `origins` is set, each line includes its
 /// origin.
@@ -15,12 +18,7 @@ pub fn show(loaded: &LoadedConfig, origins: bool) -> String {
     };
     for (section, value) in &table {
         match value {
-            Value::Table(keys) => {
-                write_section(&mut text, &format!("[{section}]"), keys, |key| {
-                    origins.then(|| origin(loaded, &format!("{section}.{key}")))
-                });
-                write_unset_keys(&mut text, section, keys);
-            },
+            Value::Table(keys) => write_table(&mut text, section, keys, origins.then_some(loaded)),
             Value::Array(items) => {
                 for keys in items.iter().filter_map(Value::as_table) {
                     write_section(&mut text, &format!("[[{section}]]"), keys, |_| {
@@ -36,6 +34,25 @@ pub fn show(loaded: &LoadedConfig, origins: bool) -> String {
         }
     }
     text
+}
+
+/// Writes a section, and then the sections in it.
+fn write_table(text: &mut String, section: &str, keys: &Table, origins: Option<&LoadedConfig>) {
+    let path = |key: &str| format!("{section}.{key}");
+    let (nested, own): (Table, Table) = keys
+        .clone()
+        .into_iter()
+        .partition(|(key, _)| is_section(&path(key)));
+    write_section(text, &format!("[{section}]"), &own, |key| {
+        origins.map(|loaded| origin(loaded, &path(key)))
+    });
+    write_unset_keys(text, section, keys);
+
+    for (name, value) in &nested {
+        if let Some(keys) = value.as_table() {
+            write_table(text, &path(name), keys, origins);
+        }
+    }
 }
 
 /// Lists unset keys without a default as comments, since TOML has no null.

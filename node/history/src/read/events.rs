@@ -15,7 +15,7 @@ use crate::{
 /// Maximum bytes of text per timeline page.
 const TIMELINE_BYTES_MAX: usize = 4 << 20;
 /// Maximum devices per response.
-const FIRST_CHANGES_MAX: usize = 50_000;
+pub(crate) const FIRST_CHANGES_MAX: usize = 50_000;
 
 pub(super) fn timeline(
     shared: &Shared,
@@ -48,14 +48,18 @@ pub(super) fn timeline(
         });
     }
     answer.trim_entries(limit);
-    let bytes = answer.entries.iter().map(|entry| match &entry.event {
+    answer.exceeded = is_timeline_too_large(&answer.entries).then_some(LimitExceeded::Size);
+    trouble.finish(answer)
+}
+
+pub(crate) fn is_timeline_too_large(entries: &[Entry]) -> bool {
+    let bytes = entries.iter().map(|entry| match &entry.event {
         Event::Presence { .. } => 0,
         Event::Note {
             summary, details, ..
         } => summary.len() + details.len(),
     });
-    answer.exceeded = (bytes.sum::<usize>() > TIMELINE_BYTES_MAX).then_some(LimitExceeded::Size);
-    trouble.finish(answer)
+    bytes.sum::<usize>() > TIMELINE_BYTES_MAX
 }
 
 pub(super) fn first_changes(shared: &Shared, devices: &Devices, after: Timestamp) -> QueryResult {
@@ -143,7 +147,7 @@ fn visit_presence_changes(
         Devices::Share(keys) => {
             let scan = Scan::for_key_range(&shared.changes, *keys, times, trouble);
             scan.visit_all(*keys, &wanted, |device, found| {
-                read(device, Timestamp::default(), found)
+                read(device, shared.cutoff(device), found)
             });
         },
     }

@@ -1,10 +1,11 @@
 //! Query execution over the head and the files. Readers open their own connections and block the
 //! writer only while they copy from the head.
 
+pub(crate) mod devices;
 mod events;
 mod samples;
 mod scan;
-mod series;
+pub(crate) mod series;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -16,7 +17,11 @@ use crate::{
 };
 
 pub(crate) fn execute_query(shared: &Shared, query: &Query) -> QueryResult {
-    match query {
+    // The querying node's copy of the erasure log can be older than this node's.
+    let mut query = query.clone();
+    query.exclude_erased(&shared.erasures.read());
+
+    match &query {
         Query::Samples {
             devices,
             metrics,
@@ -44,6 +49,11 @@ pub(crate) fn execute_query(shared: &Shared, query: &Query) -> QueryResult {
             range,
             step,
         } => events::outages(shared, devices, *range, *step),
+        Query::Devices {
+            range,
+            after,
+            limit,
+        } => devices::page(shared, *range, after.as_deref(), *limit),
     }
 }
 

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Maximum buckets per response, which amounts to a few megabytes.
-const BUCKETS_MAX: usize = 20_000;
+pub(crate) const BUCKETS_MAX: usize = 20_000;
 /// Maximum names that one device adds to a metric list, so that it cannot crowd out the metrics of
 /// other devices.
 const NAMES_PER_DEVICE_MAX: usize = 1_000;
@@ -60,12 +60,7 @@ pub(super) fn buckets(
         names_left: usize::MAX,
         cut: None,
     };
-    // Truncate instead of rejecting if the caller cannot split the query further.
-    let names_max = match (to.saturating_sub(from) <= step, by_device) {
-        (true, false) => Some(NAMES_PER_DEVICE_MAX),
-        (true, true) if devices.len() == 1 => Some(BUCKETS_MAX),
-        (true, true) | (false, _) => None,
-    };
+    let names_max = names_max(devices.len(), range, step, by_device);
     let mut devices: Vec<_> = (0..).zip(devices).collect();
     // Key order matches the order on disk.
     devices.sort_by_cached_key(|(_, target)| Key::for_device(&target.device));
@@ -88,6 +83,22 @@ pub(super) fn buckets(
         }
     }
     trouble.finish(totals.into_answer())
+}
+
+/// Returns the number of names at which a device is truncated. `None` means that the caller can
+/// split the query, so a large result is rejected instead.
+pub(crate) fn names_max(
+    devices: usize,
+    range: TimeRange,
+    step: u64,
+    by_device: bool,
+) -> Option<usize> {
+    let (from, to) = range.millis();
+    match (to.saturating_sub(from) <= step, by_device) {
+        (true, false) => Some(NAMES_PER_DEVICE_MAX),
+        (true, true) if devices == 1 => Some(BUCKETS_MAX),
+        (true, true) | (false, _) => None,
+    }
 }
 
 /// The hourly rows of a query.

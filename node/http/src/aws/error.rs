@@ -356,6 +356,7 @@ impl From<Problem> for AwsError {
             | Kind::StorageFull
             | Kind::Quarantined
             | Kind::Stopping
+            | Kind::HistoryUnavailable
             | Kind::IdentityProvider => Exception::ServiceUnavailable,
         };
         let title = problem.kind.title();

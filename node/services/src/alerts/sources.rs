@@ -273,8 +273,17 @@ impl Sources {
                 .find(|why| why.starts_with(crate::cluster::LOW_DISK_PREFIX))?;
             Some(Finding::for_disk(node.id, warning))
         });
+        let clickhouse = nodes
+            .iter()
+            .flat_map(|node| &node.why)
+            .find(|why| why.starts_with(crate::history::clickhouse::WARNING_PREFIX))
+            .map(|warning| Finding::for_history_store(warning));
+
         let health = Finding::for_nodes(&troubles, nodes.len(), orphans);
-        std::iter::once(health).chain(disks).collect()
+        std::iter::once(health)
+            .chain(disks)
+            .chain(clickhouse)
+            .collect()
     }
 
     /// Remembers the loss, so that a node that stops responding does not resolve the alert.

@@ -166,6 +166,9 @@ impl Handover {
         if !history.map_err(failed("history"))? {
             return Ok("it waits for its history files to stop changing".to_owned());
         }
+        if !cluster.0.history.drain_to_clickhouse().await {
+            return Ok("it waits for ClickHouse to accept its spooled history".to_owned());
+        }
         // A client can add records at any time, so the spools go last.
         let clients = cluster.0.broker.connected();
         let spools = sinks::handover::run(cluster, heir).await;

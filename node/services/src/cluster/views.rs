@@ -176,9 +176,10 @@ impl ClusterObservation {
         if late > 0 {
             why.push(format!("{late} replicas are far behind"));
         }
-        let is_sound = why
-            .iter()
-            .all(|why| why.starts_with(super::LOW_DISK_PREFIX));
+        let is_sound = why.iter().all(|why| {
+            why.starts_with(super::LOW_DISK_PREFIX)
+                || why.starts_with(crate::history::clickhouse::WARNING_PREFIX)
+        });
         let is_led =
             !self.map.shards.contains_key(&ShardId::META) || self.owner(ShardId::META).is_some();
         if !is_led {

@@ -1,6 +1,9 @@
 //! Node-local history: records fleet reports and events, and serves queries from other nodes.
 
 pub(crate) mod archive;
+pub(crate) mod clickhouse;
+mod devices;
+pub(crate) mod erasure;
 pub(crate) mod handover;
 pub(crate) mod inherited;
 pub mod presence;
@@ -10,15 +13,22 @@ pub(crate) mod service;
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
+use parking_lot::RwLock;
 use tokio::{sync::Semaphore, task::spawn_blocking, time::timeout};
 use umbel_actors::{LocalFleet, ports::Clock};
-use umbel_core::time::Timestamp;
+use umbel_core::{streams::ErasureLog, time::Timestamp};
 use umbel_history::{Environment, History, Inherited, Query, QueryResult};
 use umbel_storage::space::{Probe, file_system_probe};
 
 pub use self::service::{Gaps, HEARTBEAT, HistoryReader, HistoryService, too_large};
 use self::{archive::Archive, recorder::Recorder};
-pub use self::{archive::ArchiveBucket, restore_gaps::RestoreGap};
+pub use self::{
+    archive::ArchiveBucket,
+    clickhouse::{ClickHouse, ClickHouseConnection, ClickHouseSettings, LocalData},
+    devices::StoredDevices,
+    erasure::{ErasureStatus, Erasures},
+    restore_gaps::RestoreGap,
+};
 
 /// Maximum number of concurrent queries. Each occupies a thread and a core. Further queries wait.
 const READERS_MAX: usize = 4;
@@ -38,6 +48,7 @@ pub struct LocalHistory {
     store: Option<Arc<History>>,
     inherited: Option<Arc<Inherited>>,
     archive: Option<Arc<Archive>>,
+    clickhouse: Option<Arc<ClickHouse>>,
     readers: Arc<Semaphore>,
 }
 
@@ -46,6 +57,7 @@ impl LocalHistory {
     /// devices offline.
     pub fn start(
         settings: Option<HistorySettings>,
+        clickhouse: Option<Arc<ClickHouse>>,
         data_dir: &Path,
         fleet: &LocalFleet,
         clock: &Arc<dyn Clock>,
@@ -55,6 +67,7 @@ impl LocalHistory {
             let history = settings.store;
             let machine = SystemEnvironment {
                 clock: Arc::clone(clock),
+                erasures: Arc::clone(fleet.erasures()),
                 // The directory may be a symlink to another disk, or may not exist yet.
                 probes: [
                     file_system_probe(&history.folder),
@@ -70,7 +83,7 @@ impl LocalHistory {
         });
         let store = store.transpose()?;
         if let Some(store) = &store {
-            let recorder = Arc::new(Recorder(Arc::clone(store)));
+            let recorder = Arc::new(Recorder::new(Arc::clone(store), clickhouse.clone()));
             fleet.record_to(Arc::clone(&recorder) as _);
             fleet.observe(recorder);
         }
@@ -78,11 +91,25 @@ impl LocalHistory {
             store,
             inherited,
             archive,
+            clickhouse,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         })
     }
 
-    /// Runs a query. Returns `None` while the store starts or stops.
+    pub(crate) const fn clickhouse(&self) -> Option<&Arc<ClickHouse>> {
+        self.clickhouse.as_ref()
+    }
+
+    /// Flushes the rows for ClickHouse, and returns whether none of them remains on this node.
+    pub(crate) async fn drain_to_clickhouse(&self) -> bool {
+        let Some(clickhouse) = &self.clickhouse else {
+            return true;
+        };
+        Box::pin(clickhouse.writer.flush()).await;
+        !clickhouse.has_backlog()
+    }
+
+    /// Queries the embedded store. Returns `None` while the store starts or stops.
     pub async fn query(&self, query: Query) -> Option<QueryResult> {
         let Some(store) = self.store.clone() else {
             return Some(QueryResult::default());
@@ -98,6 +125,9 @@ impl LocalHistory {
 
     /// Flushes pending data, with a timeout so that a stalled disk cannot block shutdown.
     pub async fn stop(self) {
+        if let Some(clickhouse) = &self.clickhouse {
+            clickhouse.writer.stop().await;
+        }
         let Some(store) = self.store else { return };
         let stopped = spawn_blocking(move || store.stop());
         if timeout(SHUTDOWN_TIMEOUT, stopped).await.is_err() {
@@ -108,12 +138,17 @@ impl LocalHistory {
 
 struct SystemEnvironment {
     clock: Arc<dyn Clock>,
+    erasures: Arc<RwLock<ErasureLog>>,
     probes: [Probe; 2],
 }
 
 impl Environment for SystemEnvironment {
     fn now(&self) -> Timestamp {
         self.clock.shared()
+    }
+
+    fn erasures(&self) -> Arc<RwLock<ErasureLog>> {
+        Arc::clone(&self.erasures)
     }
 
     fn free_bytes(&self) -> u64 {

@@ -1,6 +1,9 @@
 //! Converts fleet reports and events into samples and timeline entries.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use serde_json::{Value, json};
 use umbel_actors::{FleetEventKind, ports::Observer};
@@ -8,45 +11,99 @@ use umbel_core::{
     configurations::Version,
     device::{self, DeviceRecord},
     ids::ClientId,
-    streams::{HEARTBEATS, HistoryPort, OnStored, Report},
+    streams::{HEARTBEATS, HistoryPort, OnStored, Report, SequencedReport},
     time::Timestamp,
 };
-use umbel_history::{Appender, Event, History, Kind, PresenceSnapshot};
+use umbel_history::{Event, History, Kind, PresenceSnapshot};
 
-use super::service::HEARTBEAT;
+use super::{ClickHouse, service::HEARTBEAT};
 
-pub(super) struct Recorder(pub(super) Arc<History>);
+pub(super) struct Recorder {
+    embedded: Arc<History>,
+    clickhouse: Option<Arc<ClickHouse>>,
+    /// Orders the timeline entries of one millisecond.
+    next_sequence: AtomicU64,
+}
 
-impl HistoryPort for Recorder {
-    fn append(&self, mut reports: Vec<Report>, on_stored: Option<OnStored>) {
-        self.0.append(on_stored, |history| {
-            for report in &mut reports {
-                record_report(history, report);
-            }
-        });
+impl Recorder {
+    pub(super) const fn new(embedded: Arc<History>, clickhouse: Option<Arc<ClickHouse>>) -> Self {
+        Self {
+            embedded,
+            clickhouse,
+            next_sequence: AtomicU64::new(0),
+        }
+    }
+
+    fn active_clickhouse(&self) -> Option<&ClickHouse> {
+        self.clickhouse
+            .as_deref()
+            .filter(|clickhouse| clickhouse.is_recording())
+    }
+
+    fn record_event(&self, client: &ClientId, at: Timestamp, event: &Event) {
+        let device = client.as_str();
+        if let Some(clickhouse) = self.active_clickhouse() {
+            let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
+            clickhouse.writer.append(None, |rows| {
+                rows.record_event(device, at, at, sequence, event)
+            });
+        } else {
+            self.embedded.record_event(device, at, at, event);
+        }
     }
 }
 
-fn record_report(history: &mut Appender<'_>, report: &mut Report) {
-    if report.stream.as_ref() == HEARTBEATS {
-        // A heartbeat has fewer readings than the limit per report.
-        report.readings.push(HEARTBEAT, 1.0).unwrap_or_default();
+impl HistoryPort for Recorder {
+    fn append(&self, mut reports: Vec<SequencedReport>, on_stored: Option<OnStored>) {
+        for SequencedReport { report, .. } in &mut reports {
+            if report.stream.as_ref() == HEARTBEATS {
+                // A heartbeat has fewer readings than the limit per report.
+                report.readings.push(HEARTBEAT, 1.0).unwrap_or_default();
+            }
+        }
+
+        if let Some(clickhouse) = self.active_clickhouse() {
+            clickhouse.writer.append(on_stored, |rows| {
+                for SequencedReport { report, sequence } in &reports {
+                    let device = report.device.as_str();
+                    rows.record(
+                        device,
+                        report.at,
+                        report.received_at,
+                        *sequence,
+                        &report.readings,
+                    );
+                    if let Some(note) = stream_note(report) {
+                        rows.record_event(device, report.at, report.received_at, *sequence, &note);
+                    }
+                }
+            });
+        } else {
+            self.embedded.append(on_stored, |history| {
+                for SequencedReport { report, .. } in &reports {
+                    let device = report.device.as_str();
+                    history.record(device, report.at, report.received_at, &report.readings);
+                    if let Some(note) = stream_note(report) {
+                        history.record_event(device, report.at, report.received_at, &note);
+                    }
+                }
+            });
+        }
     }
-    let (device, at, received) = (report.device.as_str(), report.at, report.received_at);
-    history.record(device, at, received, &report.readings);
-    if let Some(event) = report.event.take() {
-        let (stream, name) = (json!(report.stream), json!(event.kind));
-        let details = format!(
+}
+
+fn stream_note(report: &Report) -> Option<Event> {
+    let event = report.event.as_ref()?;
+    let stream = json!(report.stream);
+    let name = json!(event.kind);
+    Some(Event::Note {
+        kind: Kind::Event,
+        summary: event.kind.clone(),
+        details: format!(
             r#"{{"stream":{stream},"name":{name},"data":{}}}"#,
             event.data
-        );
-        let note = Event::Note {
-            kind: Kind::Event,
-            summary: event.kind,
-            details,
-        };
-        history.record_event(device, at, received, &note);
-    }
+        ),
+    })
 }
 
 impl Observer for Recorder {
@@ -61,7 +118,7 @@ impl Observer for Recorder {
         let is_device = |record: &&DeviceRecord| record.kind == device::Kind::Device;
         let (before, after) = (before.filter(is_device), after.filter(is_device));
         let presence = |record: &DeviceRecord| (record.presence, record.reason, record.epoch);
-        let keep = |event: Event| self.0.record_event(client.as_str(), now, now, &event);
+        let keep = |event: Event| self.record_event(client, now, &event);
         if before.map(presence) != after.map(presence) {
             keep(Event::Presence {
                 before: before.map(PresenceSnapshot::from),
@@ -80,7 +137,7 @@ impl Observer for Recorder {
             Kind::Event
         };
         let event = build_note(kind, &health.summary(), &json!({ "heartbeat": health }));
-        self.0.record_event(client.as_str(), at, at, &event);
+        self.record_event(client, at, &event);
     }
 
     fn event(&self, client: &ClientId, event: &FleetEventKind, at: Timestamp) {
@@ -118,7 +175,7 @@ impl Observer for Recorder {
             | FleetEventKind::Shadow { .. }
             | FleetEventKind::Expiring { .. } => return,
         };
-        self.0.record_event(client.as_str(), at, at, &event);
+        self.record_event(client, at, &event);
     }
 }
 

@@ -16,11 +16,16 @@ use utoipa::ToSchema;
 
 use super::{
     archive::query::{ARCHIVE_TIMEOUT, QueryArchive},
+    clickhouse::ClickHouseError,
+    erasure::Erasures,
     restore_gaps::RestoreGaps,
 };
 use crate::{
     Services,
-    cluster::{ClusterService, rpc::NodeRpc},
+    cluster::{
+        ClusterService,
+        rpc::{NodeRpc, Replies},
+    },
     error::{Kind, ServiceError},
 };
 
@@ -66,7 +71,7 @@ impl<'a> HistoryReader<'a> {
     /// Returns `None` if the result would be too large. The caller should split the query.
     pub async fn try_query(&mut self, query: Query) -> Result<Option<QueryResult>, ServiceError> {
         let is_series = matches!(query, Query::Series { .. });
-        let mut gathered = self.services.history.query(query).await;
+        let mut gathered = self.services.history.query(query).await?;
         self.gaps.truncated |= is_series && gathered.answer.cut.take().is_some();
         let numbers = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
         self.gaps.missing_nodes.extend(numbers(gathered.missing));
@@ -91,11 +96,23 @@ pub fn too_large() -> ServiceError {
     ServiceError::invalid("query:from", "too-much", detail)
 }
 
+fn unavailable(error: &ClickHouseError) -> ServiceError {
+    // The probe has already logged why a replica is unusable.
+    if !matches!(error, ClickHouseError::Unusable(_)) {
+        tracing::warn!(%error, "a history query failed in ClickHouse");
+    }
+    ServiceError::new(Kind::HistoryUnavailable).with_detail(format!(
+        "cannot read the history from ClickHouse: {}",
+        error.summary()
+    ))
+}
+
 /// The data that is missing from a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[schema(as = HistoryGaps)]
 pub struct Gaps {
     /// Nodes that did not respond. Their data is missing from this response, except what was read from the archive in S3.
+    /// With ClickHouse, this also lists nodes whose spool is not yet delivered.
     pub missing_nodes: BTreeSet<u64>,
     /// Nodes that could not read all of their files. Their logs name the files.
     pub damaged_nodes: BTreeSet<u64>,
@@ -122,15 +139,19 @@ impl Gaps {
 }
 
 pub struct HistoryService {
+    pub erasures: Arc<Erasures>,
     pub(crate) cluster: ClusterService,
+    pub(super) fleet: FleetRouter,
     restore_gaps: Arc<RestoreGaps>,
 }
 
 impl HistoryService {
     pub(crate) fn new(cluster: ClusterService, fleet: FleetRouter) -> Self {
-        let restore_gaps = Arc::new(RestoreGaps::new(fleet));
+        let restore_gaps = Arc::new(RestoreGaps::new(fleet.clone()));
         Self {
+            erasures: Arc::new(Erasures::new(cluster.clone(), fleet.clone())),
             cluster,
+            fleet,
             restore_gaps,
         }
     }
@@ -143,12 +164,46 @@ impl HistoryService {
         })
     }
 
-    /// Queries the history of all nodes.
-    pub fn query(&self, query: Query) -> BoxFuture<'_, Gathered> {
-        Box::pin(self.gather_history(query))
+    /// Queries the embedded stores of all nodes, and ClickHouse.
+    pub fn query(&self, mut query: Query) -> BoxFuture<'_, Result<Gathered, ServiceError>> {
+        Box::pin(async move {
+            Box::pin(self.erasures.restrict(&mut query)).await?;
+            // The nodes go first. Otherwise, a spool that drains between the two reads would hide a gap.
+            let mut all = Box::pin(self.gather_history(&query)).await;
+            if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
+                let result = clickhouse
+                    .query(&query)
+                    .await
+                    .map_err(|error| unavailable(&error))?;
+                all.answer.merge(result, &query);
+            }
+            Ok(all)
+        })
     }
 
-    async fn gather_history(&self, query: Query) -> Gathered {
+    async fn query_nodes(&self, nodes: Vec<NodeId>, query: &Query) -> Replies<LocalResult> {
+        let query = Box::new(query.clone());
+        let cluster = &self.cluster;
+        if cluster.0.history.clickhouse().is_some() && cluster.supports::<QueryLocalHistory>() {
+            return cluster
+                .call_nodes(nodes, QueryLocalHistory(query), RPC_TIMEOUT)
+                .await;
+        }
+
+        let replies = cluster
+            .call_nodes(nodes, QueryHistory(query), RPC_TIMEOUT)
+            .await;
+        let by_node = replies
+            .by_node
+            .into_iter()
+            .map(|(node, result)| (node, result.into()));
+        Replies {
+            by_node: by_node.collect(),
+            missing: replies.missing,
+        }
+    }
+
+    async fn gather_history(&self, query: &Query) -> Gathered {
         let (me, map) = (
             self.cluster.0.nodes.me(),
             self.cluster.0.control_plane.map(),
@@ -161,19 +216,19 @@ impl HistoryService {
         let peers = self.cluster.peer_ids().into_iter();
         let own = Some(me).filter(|me| !map.is_removed(*me));
         let nodes = peers.filter(has_history).chain(own).collect();
-        let request = QueryHistory(Box::new(query.clone()));
-        let replies = self.cluster.call_nodes(nodes, request, RPC_TIMEOUT);
-        let inherited = self.cluster.query_inherited(&map, &query, RPC_TIMEOUT);
+        let replies = self.query_nodes(nodes, query);
+        let inherited = self.cluster.query_inherited(&map, query, RPC_TIMEOUT);
         let (mut replies, inherited) = join(replies, inherited).await;
+
+        let from = self.earliest_time(query);
         let mut all = Gathered::default();
-        all.lost
-            .extend(map.lost_histories(self.earliest_time(&query)));
+        all.lost.extend(map.lost_histories(from));
         // The origins of the histories that no node has read.
         let mut unread = all.lost.clone();
         unread.extend(&replies.missing);
         for (holder, answer) in inherited {
             if let Some(answer) = answer {
-                replies.by_node.push((holder, answer));
+                replies.by_node.push((holder, answer.into()));
             } else {
                 replies.missing.push(holder);
                 let origins = map.departures.keys();
@@ -182,6 +237,14 @@ impl HistoryService {
             }
         }
         all.missing.extend(replies.missing);
+
+        if self.cluster.0.history.clickhouse().is_some() {
+            self.retain_with_local_data(&mut unread, &map, from).await;
+            all.lost.retain(|node| unread.contains(node));
+            let holders = unread.iter().filter_map(|node| map.history_holder(*node));
+            all.missing = holders.collect();
+        }
+
         // All nodes choose the same reader, so that only one of them downloads a file.
         let reader = replies
             .by_node
@@ -189,13 +252,14 @@ impl HistoryService {
             .map(|(node, _)| *node)
             .find(has_history);
         // Timeline pagination needs the same order on every node.
-        for (node, answer) in replies.by_node {
-            all.add(node, *answer, &query);
+        for (node, reply) in replies.by_node {
+            all.missing.extend(reply.has_backlog.then_some(node));
+            all.add(node, *reply.embedded, query);
         }
         if let Some(reader) = reader {
-            self.add_archives(&mut all, reader, unread, &query).await;
+            self.add_archives(&mut all, reader, unread, query).await;
         }
-        Box::pin(self.add_restore_gaps(&mut all, &query)).await;
+        Box::pin(self.add_restore_gaps(&mut all, query)).await;
         all
     }
 
@@ -211,6 +275,7 @@ impl HistoryService {
         let to = match query {
             Query::Samples { range, .. }
             | Query::Series { range, .. }
+            | Query::Devices { range, .. }
             | Query::Timeline { range, .. } => Some(range.to),
             // Their results also depend on later changes.
             Query::Outages { .. } | Query::FirstChanges { .. } => None,
@@ -253,7 +318,7 @@ impl HistoryService {
         let config = local.history.inherited.as_ref().map(|all| all.config());
         let (from, keep) = match query {
             Query::Samples { range, .. } => (range.from, config.map(|it| it.keep_raw)),
-            Query::Series { range, .. } => {
+            Query::Series { range, .. } | Query::Devices { range, .. } => {
                 (range.from, config.map(|it| it.keep_hourly.max(it.keep_raw)))
             },
             Query::Timeline { range, .. } | Query::Outages { range, .. } => {
@@ -267,6 +332,7 @@ impl HistoryService {
     }
 }
 
+/// The query of a node that does not read ClickHouse.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct QueryHistory(pub(crate) Box<Query>);
 
@@ -274,9 +340,53 @@ impl NodeRpc for QueryHistory {
     type Reply = Box<QueryResult>;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        let reply = cluster.0.history.query(*self.0).await;
-        Ok(Box::new(
-            reply.ok_or("its history is starting or stopping")?,
-        ))
+        // The caller's result must not look complete.
+        if cluster
+            .0
+            .history
+            .clickhouse()
+            .is_some_and(|clickhouse| clickhouse.is_recording())
+        {
+            return Err(
+                "its history is in ClickHouse: set `history.clickhouse.urls` on all nodes"
+                    .to_owned(),
+            );
+        }
+        Ok(QueryLocalHistory(self.0).handle(cluster).await?.embedded)
+    }
+}
+
+/// The query of a node that also reads ClickHouse.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct QueryLocalHistory(pub(crate) Box<Query>);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LocalResult {
+    embedded: Box<QueryResult>,
+    /// The node's spool has rows, which no query can read yet.
+    has_backlog: bool,
+}
+
+impl From<Box<QueryResult>> for LocalResult {
+    fn from(embedded: Box<QueryResult>) -> Self {
+        Self {
+            embedded,
+            has_backlog: false,
+        }
+    }
+}
+
+impl NodeRpc for QueryLocalHistory {
+    type Reply = LocalResult;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let history = &cluster.0.history;
+        let embedded = history.query(*self.0).await;
+        Ok(LocalResult {
+            embedded: Box::new(embedded.ok_or("its history is starting or stopping")?),
+            has_backlog: history
+                .clickhouse()
+                .is_some_and(|clickhouse| clickhouse.has_backlog()),
+        })
     }
 }

@@ -38,7 +38,7 @@ const UNSYNCED_MAX: usize = 64;
 
 /// A position between two records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Position {
+pub struct Position {
     /// Number of the next record.
     number: u64,
     /// Byte offset in the segment that was read.
@@ -53,24 +53,24 @@ struct Segment {
 
 /// Records read from the front of the spool.
 #[derive(Debug)]
-pub(crate) struct SpoolBatch {
+pub struct SpoolBatch {
     /// Number of the first record.
     pub(crate) first: u64,
-    pub(crate) records: Vec<Bytes>,
+    pub records: Vec<Bytes>,
     /// Position to commit after processing the records.
-    pub(crate) end: Position,
+    pub end: Position,
 }
 
 /// Records that were lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Losses {
+pub struct Losses {
     pub(crate) for_room: u64,
     pub(crate) unwritten: u64,
-    pub(crate) damaged: u64,
+    pub damaged: u64,
 }
 
 /// The queue in one folder.
-pub(crate) struct Spool {
+pub struct Spool {
     dir: PathBuf,
     /// Segments before the head. The cursor is always in the oldest segment.
     closed: VecDeque<Segment>,
@@ -94,7 +94,7 @@ pub(crate) fn segment_bytes(limit: u64) -> u64 {
 
 impl Spool {
     /// Opens or creates the spool. Truncates a torn last record.
-    pub(crate) fn open(dir: &Path) -> io::Result<Self> {
+    pub fn open(dir: &Path) -> io::Result<Self> {
         let (saved, cursor) = Cursor::open(dir)?;
         let mut closed = VecDeque::from(files::list(dir)?);
         let first = closed.pop_back().map_or(0, |last| last.first);
@@ -132,6 +132,17 @@ impl Spool {
         spool.saved.save(spool.cursor)?;
         spool.saved.sync()?;
         Ok(spool)
+    }
+
+    /// Appends and syncs one record. Returns `false` if the files would exceed `limit`.
+    pub fn push(&mut self, record: &[u8], limit: u64) -> io::Result<bool> {
+        let mut framed = Vec::new();
+        frame::put(&mut framed, |out| out.extend_from_slice(record));
+
+        let before = self.next;
+        self.write(&framed, 1, (limit, OverflowPolicy::DropNewest))?;
+        self.take_sync()()?;
+        Ok(self.next > before)
     }
 
     /// Appends [frames](frame::put), so that the files stay within `limit`. What does not fit or cannot be written is counted.
@@ -224,7 +235,7 @@ impl Spool {
 
     /// Deletes the oldest segments until the size is at most `bytes_max`, and returns whether it
     /// is. Drops undelivered records only with [`OverflowPolicy::DropOldest`].
-    pub(crate) fn shrink(&mut self, bytes_max: u64, when_full: OverflowPolicy) -> io::Result<bool> {
+    pub fn shrink(&mut self, bytes_max: u64, when_full: OverflowPolicy) -> io::Result<bool> {
         while self.bytes > bytes_max {
             let waiting = self.end_of(0) - self.cursor.number;
             let is_empty = self.closed.is_empty() && self.next == self.head.first;
@@ -245,7 +256,7 @@ impl Spool {
     }
 
     /// Reads about `bytes_max` of the oldest records. Returns none only if the spool is empty.
-    pub(crate) fn read(&mut self, records_max: usize, bytes_max: u64) -> io::Result<SpoolBatch> {
+    pub fn read(&mut self, records_max: usize, bytes_max: u64) -> io::Result<SpoolBatch> {
         loop {
             let oldest = self.read_at(0, self.cursor, records_max, bytes_max)?;
             if !oldest.records.is_empty() || self.cursor.number == self.next {
@@ -313,7 +324,7 @@ impl Spool {
     }
 
     /// Discards the records before `end`, unless they were already dropped.
-    pub(crate) fn commit(&mut self, end: Position) -> io::Result<()> {
+    pub fn commit(&mut self, end: Position) -> io::Result<()> {
         while !self.closed.is_empty() && self.end_of(0) <= end.number {
             self.delete_front()?;
         }
@@ -337,7 +348,7 @@ impl Spool {
     }
 
     /// Returns the count and size of the uncommitted records.
-    pub(crate) fn waiting(&self) -> (u64, u64) {
+    pub fn waiting(&self) -> (u64, u64) {
         let headers = self.closed.len() as u64 * HEADER_BYTES;
         let bytes = self.bytes.saturating_sub(self.cursor.offset + headers);
         (self.next - self.cursor.number, bytes)
@@ -356,7 +367,7 @@ impl Spool {
     }
 
     /// Returns and resets the loss counters.
-    pub(crate) fn take_losses(&mut self) -> Losses {
+    pub fn take_losses(&mut self) -> Losses {
         std::mem::take(&mut self.losses)
     }
 

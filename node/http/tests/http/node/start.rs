@@ -93,7 +93,7 @@ async fn start(policy: Policy) -> TestNode {
         backups: umbel_services::backup::ScheduleState::default(),
         rules: RuleEngine::new(&broker, &sinks.sinks),
         artifacts: ArtifactStore::new(folder.path(), &catalog, &broker, &clock),
-        history: LocalHistory::start(None, folder.path(), fleet.local(), &clock)
+        history: LocalHistory::start(None, None, folder.path(), fleet.local(), &clock)
             .expect("no history"),
         fleet: fleet.local().clone(),
         transport: None,

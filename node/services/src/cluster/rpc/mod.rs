@@ -14,8 +14,11 @@ use umbel_core::cluster::Release;
 
 use super::ClusterService;
 
-pub(crate) use self::protocol::{NodeRequest, NodeResponse};
 pub use self::server::serve;
+pub(crate) use self::{
+    client::Replies,
+    protocol::{NodeRequest, NodeResponse},
+};
 
 /// A request and its handler.
 pub(crate) trait NodeRpc: Send + Sized {

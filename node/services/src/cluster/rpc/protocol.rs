@@ -38,8 +38,9 @@ use crate::{
     events::peers::{MediaRequest, MediaResponse},
     feed::peers::{EventBatch, PollFeed},
     history::{
+        erasure::rpc::{AnnounceErasure, GetPurged},
         inherited::{InheritedRequest, InheritedResponse},
-        service::QueryHistory,
+        service::{LocalResult, QueryHistory, QueryLocalHistory},
     },
     identity::recheck::Recheck,
     rules::{GetRuleLoss, GetRuleStatuses, RuleLoss, RuleStatus},
@@ -79,6 +80,9 @@ requests! {
         RelayReport(RelayReport) since V0_4,
         LastChange(GetLastChange) since V0_4,
         RuleLoss(GetRuleLoss) since V0_4,
+        LocalHistory(QueryLocalHistory) since V0_4,
+        AnnounceErasure(AnnounceErasure) since V0_4,
+        Purged(GetPurged) since V0_4,
         ApplyInlinePolicies(ApplyInlinePolicies) since V0_4,
     }
 }
@@ -111,5 +115,6 @@ responses! {
         Digests(std::collections::BTreeSet<[u8; 32]>),
         LastChange(Option<Timestamp>),
         RuleLoss(Option<RuleLoss>),
+        LocalHistory(LocalResult),
     }
 }

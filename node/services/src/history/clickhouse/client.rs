@@ -1,0 +1,347 @@
+//! The HTTP client, with failover between replicas. All statements are idempotent.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{
+    Request, StatusCode,
+    header::{AUTHORIZATION, CONTENT_TYPE},
+};
+use rustls::ClientConfig;
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout},
+};
+use umbel_history::clickhouse::Statement;
+use umbel_web::{ResponseLimits, WebClient, WebResponse};
+
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const BACKGROUND_TIMEOUT: Duration = Duration::from_mins(2);
+/// Lets the server report its own timeout, which shows that it is alive.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
+const RESPONSE_BYTES_MAX: usize = 32 << 20;
+const MESSAGE_CHARS_MAX: usize = 400;
+
+pub(super) const UNKNOWN_TABLE: u32 = 60;
+pub(super) const UNKNOWN_DATABASE: u32 = 81;
+pub(super) const TIMEOUT_EXCEEDED: u32 = 159;
+const ACCESS_DENIED: u32 = 497;
+const AUTHENTICATION_FAILED: u32 = 516;
+
+#[derive(Clone)]
+pub struct ClickHouseConnection {
+    /// One for each replica, in order of preference, without a final slash.
+    pub urls: Vec<String>,
+    pub is_replicated: bool,
+    pub database: String,
+    pub user: String,
+    pub password: String,
+    pub tls: ClientConfig,
+}
+
+impl fmt::Debug for ClickHouseConnection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClickHouseConnection")
+            .field("urls", &self.urls)
+            .finish_non_exhaustive()
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClickHouseError {
+    /// The request was not sent.
+    #[error("{0}")]
+    Unusable(String),
+    #[error("the request failed: {0}")]
+    Transport(String),
+    #[error("{message}")]
+    Server { code: u32, message: String },
+    #[error("the response is too large")]
+    TooLarge,
+    #[error("the response is not in the requested format")]
+    Malformed,
+}
+
+impl ClickHouseError {
+    /// Returns the text for API callers. It omits the server's message, which can quote data.
+    pub(crate) fn summary(&self) -> String {
+        let Self::Server { code, .. } = self else {
+            return self.to_string();
+        };
+        match *code {
+            AUTHENTICATION_FAILED => "the server rejects the user or the password".to_owned(),
+            ACCESS_DENIED => "the user lacks a privilege, which the node's log names".to_owned(),
+            _ => format!("the server returned error {code}, which the node's log explains"),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Health {
+    /// The first probe is running.
+    Unknown,
+    Usable,
+    Unusable(String),
+}
+
+pub(super) struct Client {
+    pub(super) connection: ClickHouseConnection,
+    pub(super) needs_probe: Arc<Notify>,
+    http: WebClient,
+    authorization: String,
+    /// In the order of the URLs. Requests skip an unusable replica instead of waiting for it.
+    health: watch::Sender<Vec<Health>>,
+}
+
+enum Payload<'a> {
+    Statement(&'a Statement),
+    Insert { sql: &'static str, rows: Bytes },
+}
+
+impl Client {
+    pub(super) fn new(connection: ClickHouseConnection) -> Self {
+        let credentials = STANDARD.encode(format!("{}:{}", connection.user, connection.password));
+        Self {
+            http: WebClient::with_tls(connection.tls.clone()).allowing_http(),
+            authorization: format!("Basic {credentials}"),
+            health: watch::Sender::new(vec![Health::Unknown; connection.urls.len()]),
+            needs_probe: Arc::default(),
+            connection,
+        }
+    }
+
+    pub(super) fn replicas(&self) -> Vec<Replica<'_>> {
+        let urls = self.connection.urls.iter().enumerate();
+        urls.map(|(index, url)| Replica {
+            client: self,
+            index,
+            url,
+            database: Some(&self.connection.database),
+        })
+        .collect()
+    }
+
+    /// Describes the first unusable replica.
+    pub(super) fn problem(&self) -> Option<String> {
+        let health = self.health.borrow();
+        health
+            .iter()
+            .enumerate()
+            .find_map(|(index, health)| match health {
+                Health::Unusable(cause) => Some(format!("server {}: {cause}", index + 1)),
+                Health::Unknown | Health::Usable => None,
+            })
+    }
+
+    /// Returns the preferred replica. Waits up to `limit` for the first probes.
+    pub(super) async fn first_usable(
+        &self,
+        limit: Duration,
+    ) -> Result<Replica<'_>, ClickHouseError> {
+        let mut health = self.health.subscribe();
+        let probed = async {
+            health
+                .wait_for(|all| all.contains(&Health::Usable) || !all.contains(&Health::Unknown))
+                .await
+                .is_ok()
+        };
+        let _is_probed = timeout(limit, probed).await;
+
+        self.next_usable(0).ok_or_else(|| {
+            ClickHouseError::Unusable(
+                self.problem()
+                    .unwrap_or_else(|| "the node is still connecting".to_owned()),
+            )
+        })
+    }
+
+    fn next_usable(&self, first: usize) -> Option<Replica<'_>> {
+        let health = self.health.borrow();
+        self.replicas()
+            .into_iter()
+            .skip(first)
+            .find(|replica| health.get(replica.index) == Some(&Health::Usable))
+    }
+
+    pub(super) async fn execute(
+        &self,
+        statement: &Statement,
+        limit: Duration,
+    ) -> Result<Bytes, ClickHouseError> {
+        Box::pin(self.send(Payload::Statement(statement), limit)).await
+    }
+
+    pub(super) async fn insert(
+        &self,
+        sql: &'static str,
+        rows: Bytes,
+        limit: Duration,
+    ) -> Result<(), ClickHouseError> {
+        if !rows.is_empty() {
+            Box::pin(self.send(Payload::Insert { sql, rows }, limit)).await?;
+        }
+        Ok(())
+    }
+
+    /// Tries the usable replicas in order.
+    async fn send(&self, payload: Payload<'_>, limit: Duration) -> Result<Bytes, ClickHouseError> {
+        let mut replica = self.first_usable(limit).await?;
+        loop {
+            let result = match &payload {
+                Payload::Statement(statement) => replica.execute(statement, limit).await,
+                Payload::Insert { sql, rows } => {
+                    replica.post(Some(*sql), rows.clone(), limit).await
+                },
+            };
+            match &result {
+                Ok(_) | Err(ClickHouseError::TooLarge) => return result,
+                // The query would be as slow on the other replicas.
+                Err(ClickHouseError::Server {
+                    code: TIMEOUT_EXCEEDED,
+                    ..
+                }) if matches!(payload, Payload::Statement(_)) => return result,
+                Err(
+                    error @ (ClickHouseError::Transport(_)
+                    | ClickHouseError::Server {
+                        code: UNKNOWN_TABLE | UNKNOWN_DATABASE,
+                        ..
+                    }),
+                ) => {
+                    replica.set_health(Health::Unusable(error.summary()));
+                    self.needs_probe.notify_one();
+                },
+                Err(_) => {},
+            }
+
+            let Some(next) = self.next_usable(replica.index + 1) else {
+                return result;
+            };
+            replica = next;
+        }
+    }
+}
+
+/// One server. Its methods ignore its health.
+#[derive(Clone, Copy)]
+pub(super) struct Replica<'a> {
+    pub(super) client: &'a Client,
+    pub(super) url: &'a str,
+    index: usize,
+    database: Option<&'a str>,
+}
+
+impl Replica<'_> {
+    pub(super) const fn without_database(self) -> Self {
+        Self {
+            database: None,
+            ..self
+        }
+    }
+
+    pub(super) fn set_health(self, health: Health) {
+        self.client.health.send_modify(|all| {
+            if let Some(own) = all.get_mut(self.index) {
+                *own = health;
+            }
+        });
+    }
+
+    /// Returns the response to the last statement of the file.
+    pub(super) async fn execute(
+        self,
+        statement: &Statement,
+        limit: Duration,
+    ) -> Result<Bytes, ClickHouseError> {
+        let mut response = Bytes::new();
+        for form in statement.forms(self.client.connection.is_replicated) {
+            response = self.post(None, form.into(), limit).await?;
+        }
+        Ok(response)
+    }
+
+    /// `body` has the rows of `insert`, or else a form.
+    async fn post(
+        self,
+        insert: Option<&str>,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, ClickHouseError> {
+        let limits = ResponseLimits {
+            bytes: RESPONSE_BYTES_MAX,
+            time: limit + RESPONSE_MARGIN,
+        };
+        let began = Instant::now();
+        let request = self.request(insert, body.clone(), limit)?;
+        let mut response = Box::pin(self.client.http.call(request, limits)).await;
+
+        // The server may have closed an idle connection.
+        if response.is_err() && began.elapsed() < RESPONSE_MARGIN {
+            let request = self.request(insert, body, limit)?;
+            response = Box::pin(self.client.http.call(request, limits)).await;
+        }
+
+        let body = into_body(response.map_err(|error| ClickHouseError::Transport(error.detail))?)?;
+        // Another web server, such as a login page, must not confirm an insert.
+        if insert.is_some() && !body.is_empty() {
+            return Err(ClickHouseError::Malformed);
+        }
+        Ok(body)
+    }
+
+    fn request(
+        self,
+        insert: Option<&str>,
+        body: Bytes,
+        limit: Duration,
+    ) -> Result<Request<Full<Bytes>>, ClickHouseError> {
+        let mut query = form_urlencoded::Serializer::new(String::new());
+        query
+            .append_pair("default_format", "RowBinary")
+            // Otherwise an error can follow the status 200.
+            .append_pair("wait_end_of_query", "1")
+            // The query log would keep the IDs of erased devices.
+            .append_pair("log_queries", "0")
+            .append_pair("async_insert", "0")
+            .append_pair("max_execution_time", &limit.as_secs().to_string())
+            .extend_pairs(self.database.map(|name| ("database", name)))
+            .extend_pairs(insert.map(|sql| ("query", sql.trim())));
+        if self.client.connection.is_replicated {
+            query
+                .append_pair("insert_quorum", "auto")
+                .append_pair("insert_quorum_timeout", &limit.as_millis().to_string());
+        }
+
+        let content_type = insert.map_or(Statement::CONTENT_TYPE, |_| "application/octet-stream");
+        Request::post(format!("{}/?{}", self.url, query.finish()))
+            .header(AUTHORIZATION, &self.client.authorization)
+            .header(CONTENT_TYPE, content_type)
+            .body(Full::new(body))
+            .map_err(|error| ClickHouseError::Unusable(error.to_string()))
+    }
+}
+
+fn into_body(response: WebResponse) -> Result<Bytes, ClickHouseError> {
+    if response.is_cut {
+        return Err(ClickHouseError::TooLarge);
+    }
+    if response.status == StatusCode::OK {
+        return Ok(response.body);
+    }
+
+    let text = String::from_utf8_lossy(&response.body);
+    let exception = text.split_once("Code: ").and_then(|(_, rest)| {
+        let (code, _) = rest.split_once(['.', ','])?;
+        Some(ClickHouseError::Server {
+            code: code.parse().ok()?,
+            message: format!("error {:.MESSAGE_CHARS_MAX$}", rest.trim()),
+        })
+    });
+    Err(exception.unwrap_or_else(|| {
+        ClickHouseError::Transport(format!(
+            "status {}; the URL must name the HTTP port, by default 8123 or 8443",
+            response.status
+        ))
+    }))
+}

@@ -1,0 +1,278 @@
+//! Batches rows into inserts. Spools or rejects them while inserts fail.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join;
+use metrics::{counter, gauge};
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Mutex as AsyncMutex, Notify},
+    time::{Instant, sleep_until, timeout},
+};
+use tokio_util::sync::CancellationToken;
+use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle};
+use umbel_core::streams::{NotStored, OnStored};
+use umbel_history::{
+    clickhouse::{Rows, Unconfirmed},
+    metrics::{CLICKHOUSE_FAILING, DROPPED, NO_ROOM, QUEUE_FULL, UNAVAILABLE, WRITE_FAILED},
+};
+
+use super::{
+    ClickHouseSettings,
+    client::{ClickHouseError, Client},
+    spool::RowSpool,
+};
+
+/// Leaves time to spool the rows before a publisher times out, after 8 seconds.
+pub(super) const INSERT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Each insert creates a part, which the server must merge.
+const INSERT_INTERVAL: Duration = Duration::from_millis(100);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
+const REPLAY_INTERVAL: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+const QUEUE_BYTES_MAX: usize = 32 << 20;
+/// Time after which a failed insert no longer describes the server.
+const FAILURE_TTL: Duration = Duration::from_mins(1);
+/// The longest time for which a gateway retries a rejected report.
+const RETRY_PERIOD: Duration = Duration::from_mins(10);
+
+pub(in crate::history) struct Writer {
+    client: Arc<Client>,
+    spool: Arc<RowSpool>,
+    acknowledges_spooled: bool,
+    queue: Mutex<Queue>,
+    has_rows: Arc<Notify>,
+    /// Locked during a flush.
+    rejected: AsyncMutex<Rejected>,
+    /// Set if the last insert failed.
+    failure: Mutex<Option<Failure>>,
+    /// Cancels all inserts, so that their rows reach the spool before the process exits.
+    abort: CancellationToken,
+}
+
+#[derive(Default)]
+struct Queue {
+    batch: Batch,
+    waiters: Vec<OnStored>,
+}
+
+#[derive(Default)]
+struct Batch {
+    /// The rows that publishers wait for.
+    awaited: Rows,
+    /// No publisher would resend these rows, so they are spooled in both modes.
+    unawaited: Rows,
+}
+
+#[derive(Default)]
+struct Rejected {
+    rows: Unconfirmed,
+    last_at: Option<Instant>,
+}
+
+struct Failure {
+    at: Instant,
+    cause: String,
+}
+
+impl Writer {
+    pub(super) fn new(client: Arc<Client>, settings: &ClickHouseSettings) -> Self {
+        Self {
+            client,
+            spool: Arc::new(RowSpool::new(settings)),
+            acknowledges_spooled: settings.acknowledges_spooled,
+            queue: Mutex::default(),
+            has_rows: Arc::default(),
+            rejected: AsyncMutex::default(),
+            failure: Mutex::default(),
+            abort: CancellationToken::new(),
+        }
+    }
+
+    pub(super) fn start(self: &Arc<Self>) -> [TaskHandle; 2] {
+        let task = Task::new("clickhouse_insert").on(Arc::clone(&self.has_rows));
+        let insert = task.spawn(Arc::clone(self), |writer| {
+            Box::pin(async move {
+                let next = Instant::now() + INSERT_INTERVAL;
+                writer.flush().await;
+                sleep_until(next).await;
+                Ok(Next::Scheduled)
+            })
+        });
+
+        let task = Task::new("clickhouse_replay").every(REPLAY_INTERVAL);
+        let replay = task.spawn(Arc::clone(self), |writer| {
+            Box::pin(async move {
+                gauge!(CLICKHOUSE_FAILING).set(f64::from(writer.problem().is_some()));
+                writer
+                    .replay()
+                    .await
+                    .map_err(|error| TaskError::Failed(error.to_string()))
+            })
+        });
+        [insert, replay]
+    }
+
+    /// Queues the rows that `fill` adds. Never waits for the network or the disk.
+    pub(in crate::history) fn append(
+        &self,
+        on_stored: Option<OnStored>,
+        fill: impl FnOnce(&mut Rows),
+    ) {
+        let mut queue = self.queue.lock();
+        let rows = if on_stored.is_some() {
+            &mut queue.batch.awaited
+        } else {
+            &mut queue.batch.unawaited
+        };
+        if rows.bytes() < QUEUE_BYTES_MAX {
+            fill(rows);
+            queue.waiters.extend(on_stored);
+            self.has_rows.notify_one();
+            return;
+        }
+        drop(queue);
+
+        let mut dropped = Rows::default();
+        fill(&mut dropped);
+        count_dropped(&dropped, QUEUE_FULL);
+        if let Some(on_stored) = on_stored {
+            on_stored(Err(NotStored));
+        }
+    }
+
+    pub(super) fn has_backlog(&self) -> bool {
+        self.spool.has_backlog()
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.client.problem().or_else(|| self.recent_failure())
+    }
+
+    fn recent_failure(&self) -> Option<String> {
+        let failure = self.failure.lock();
+        let recent = failure
+            .as_ref()
+            .filter(|failure| failure.at.elapsed() < FAILURE_TTL)?;
+        Some(format!("inserts fail: {}", recent.cause))
+    }
+
+    /// Inserts, spools or rejects all queued rows.
+    pub(in crate::history) async fn flush(&self) {
+        let mut rejected = self.rejected.lock().await;
+        if rejected
+            .last_at
+            .is_some_and(|at| at.elapsed() > RETRY_PERIOD)
+        {
+            *rejected = Rejected::default();
+        }
+        let Queue { mut batch, waiters } = mem::take(&mut *self.queue.lock());
+        let claimed = rejected.rows.claim(&mut batch.awaited);
+
+        let inserted = Box::pin(self.insert_batch(&batch)).await;
+        let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
+        if !is_stored {
+            rejected.last_at = Some(Instant::now());
+            rejected.rows.release(claimed);
+            if !matches!(inserted, Err(ClickHouseError::Unusable(_))) {
+                rejected.rows.remember(batch.awaited);
+            }
+        }
+
+        for on_stored in waiters {
+            on_stored(is_stored.then_some(()).ok_or(NotStored));
+        }
+    }
+
+    async fn insert_batch(&self, batch: &Batch) -> Result<(), ClickHouseError> {
+        // The replay detects the end of an outage, so publishers need not wait for each failure.
+        if let Some(cause) = self.recent_failure().filter(|_| self.has_backlog()) {
+            return Err(ClickHouseError::Unusable(cause));
+        }
+        let mut rows = batch.awaited.clone();
+        rows.extend(&batch.unawaited);
+        self.insert(&rows, INSERT_TIMEOUT).await
+    }
+
+    async fn insert(&self, rows: &Rows, limit: Duration) -> Result<(), ClickHouseError> {
+        if rows.count() == 0 {
+            return Ok(());
+        }
+        let [reports, timeline] = rows
+            .inserts()
+            .map(|(sql, body)| self.client.insert(sql, Bytes::copy_from_slice(body), limit));
+        let result = tokio::select! {
+            (reports, timeline) = join(reports, timeline) => reports.and(timeline),
+            () = self.abort.cancelled() => Err(ClickHouseError::Transport("the node is stopping".to_owned())),
+        };
+        self.record_result(result.as_ref().err());
+        result.inspect(|()| rows.count_as_written())
+    }
+
+    fn record_result(&self, error: Option<&ClickHouseError>) {
+        let failure = error.map(|error| Failure {
+            at: Instant::now(),
+            cause: error.summary(),
+        });
+        let previous = mem::replace(&mut *self.failure.lock(), failure);
+        if let Some(error) = error
+            && previous.is_none()
+        {
+            tracing::warn!(%error, "cannot insert history into ClickHouse");
+        }
+    }
+
+    /// Returns whether the awaited rows are stored.
+    async fn spool_batch(&self, batch: &Batch) -> bool {
+        self.spool_rows(&batch.unawaited).await;
+        if self.acknowledges_spooled || batch.awaited.count() == 0 {
+            return self.spool_rows(&batch.awaited).await;
+        }
+        count_dropped(&batch.awaited, UNAVAILABLE);
+        false
+    }
+
+    async fn spool_rows(&self, rows: &Rows) -> bool {
+        if rows.count() == 0 {
+            return true;
+        }
+        let reason = match self.spool.append(rows).await {
+            Ok(true) => return true,
+            Ok(false) => NO_ROOM,
+            Err(error) => {
+                tracing::warn!(%error, "cannot write the history spool");
+                WRITE_FAILED
+            },
+        };
+        count_dropped(rows, reason);
+        false
+    }
+
+    /// Inserts the oldest rows of the spool.
+    async fn replay(&self) -> anyhow::Result<Next> {
+        if !self.has_backlog() {
+            return Ok(Next::Scheduled);
+        }
+        let (rows, end) = self.spool.read().await?;
+        self.insert(&rows, REPLAY_TIMEOUT).await?;
+        self.spool.commit(end).await?;
+        Ok(Next::After(Duration::ZERO))
+    }
+
+    /// Flushes with a timeout, so that neither the server nor the disk can block shutdown.
+    pub(in crate::history) async fn stop(&self) {
+        let mut flush = Box::pin(self.flush());
+        if timeout(SHUTDOWN_TIMEOUT, &mut flush).await.is_ok() {
+            return;
+        }
+        self.abort.cancel();
+        if timeout(SHUTDOWN_TIMEOUT, flush).await.is_err() {
+            tracing::warn!("timed out spooling the history: the most recent data may be missing");
+        }
+    }
+}
+
+fn count_dropped(rows: &Rows, reason: &'static str) {
+    counter!(DROPPED, "reason" => reason).increment(rows.count());
+}
