@@ -188,6 +188,11 @@ class Handler(BaseHTTPRequestHandler):
             self.wfile.write(b"%x\r\n%b\r\n" % (len(body), body))
 
     def respond(self, status: int, body: bytes, headers: dict[str, str]) -> None:
+        if self.request_version == "HTTP/1.0":
+            self.send_response(status)
+            self.end_headers()
+            self.wfile.write(body)
+            return
         self.begin_response(status, body, headers)
         self.wfile.write(b"0\r\n\r\n")
 

@@ -49,6 +49,18 @@ fn f28_readiness_alone_guides_the_replacement_of_every_volume() {
     campaign(&arguments.split(' ').collect::<Vec<_>>());
 }
 
+#[test]
+#[ignore = "slow, system: a chaos campaign with chdb"]
+fn clickhouse_has_each_acknowledged_report_once_after_data_directories_are_deleted() {
+    let server = umbel_tests::ClickHouseServer::start();
+    let arguments = format!(
+        "--data --cycles 2 --seed 60 --faults lose-node --shards 4 --workers 4 --devices 4 \
+         --queues 1 --pause-ms 30 --clickhouse {} --clickhouse-password-file {}",
+        server.url, server.password_file
+    );
+    campaign(&arguments.split(' ').collect::<Vec<_>>());
+}
+
 /// F9, F10. Needs root.
 #[test]
 #[ignore = "slow, system: a chaos campaign"]

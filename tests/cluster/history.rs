@@ -1,7 +1,9 @@
 //! History is stored on the node that owned a device at the time, and any node can merge it.
 
 use serde_json::{Value, json};
-use umbel_tests::{Cluster, Member, Session, eventually};
+use umbel_tests::{ClickHouseServer, Cluster, ClusterOptions, Member, Session, eventually};
+
+use crate::operation::history_erasure::{contains, erase, wait_for_purge};
 
 /// Waits until the history of `t` has these values and these missing nodes.
 fn wait_for_history(node: &Member, device: &str, values: &[f64], missing: &[u64]) {
@@ -69,4 +71,59 @@ fn history_is_complete_after_a_shard_transfer_and_marked_partial_while_a_node_is
     cluster.node_mut(first).start();
     wait_for_history(cluster.node(witness), &device, &[20.0, 23.0, 26.0], &[]);
     assert_eq!(states(cluster.node(witness)), Some(whole));
+}
+
+#[test]
+#[ignore = "slow, system: needs chdb"]
+fn with_clickhouse_a_node_is_missing_only_while_it_has_a_spool() {
+    let server = ClickHouseServer::start();
+    let mut cluster = Cluster::with(ClusterOptions {
+        more: server.config().leak(),
+        ..ClusterOptions::default()
+    });
+    let device = cluster.name_owned_by(0, "oven");
+    let topic = format!("umbel/devices/{device}/telemetry");
+    let mut session = cluster.node(2).connect(Session::new(&device));
+    assert_eq!(session.publish(&topic, r#"{"t":20}"#), 0);
+    wait_for_history(cluster.node(2), &device, &[20.0], &[]);
+
+    cluster.node_mut(0).kill();
+    cluster.node(0).wipe();
+    wait_for_history(cluster.node(2), &device, &[20.0], &[]);
+
+    server.fault("read_only");
+    assert_eq!(session.publish(&topic, r#"{"t":23}"#), 0);
+    let owner = cluster.id(cluster.owner_of(&device));
+    wait_for_history(cluster.node(2), &device, &[20.0], &[owner]);
+    server.fault("none");
+    wait_for_history(cluster.node(2), &device, &[20.0, 23.0], &[]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_was_down_during_an_erasure_hides_and_purges_the_data() {
+    let mut cluster = Cluster::start();
+    let device = cluster.name_owned_by(0, "oven");
+    super::removal::report(cluster.node(0), &device, 20, 1);
+    cluster.node_mut(0).kill();
+    // Only the first erasure is purged without a pause, so this test must not retry it.
+    let node = cluster.node(1);
+    eventually("all shards have owners", || {
+        node.get(&format!("/api/v1/devices/{device}"))?;
+        let status = node.http(
+            "GET",
+            &format!("/api/v1/devices/{device}/history/erasure"),
+            &[],
+            b"",
+        );
+        (status.ok()?.status == 404).then_some(())
+    });
+    erase(node, &device);
+    let files = cluster.node(0).folder().join("data/history/samples");
+    assert!(contains(&files, &device));
+
+    cluster.node_mut(0).start();
+    wait_for_history(cluster.node(0), &device, &[], &[]);
+    wait_for_purge(cluster.node(1), &device);
+    assert!(!contains(&files, &device));
 }

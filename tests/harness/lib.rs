@@ -9,6 +9,7 @@
     reason = "a test harness fails by panicking"
 )]
 
+mod clickhouse;
 mod cluster;
 mod configured_node;
 mod delay_proxy;
@@ -29,6 +30,7 @@ mod site_proxy;
 
 use std::{fmt::Display, time::Duration};
 
+pub use clickhouse::ClickHouseServer;
 pub use cluster::{Cluster, ClusterOptions};
 pub use configured_node::{ConfiguredNode, TestCa};
 pub use delay_proxy::DelayProxy;

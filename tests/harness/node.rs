@@ -87,6 +87,14 @@ impl Node {
         self.at = at;
     }
 
+    /// Like [`Self::restart`], with added or replaced settings.
+    pub fn restart_with(&mut self, settings: &[(&str, &str)]) {
+        for &(key, value) in settings {
+            self.settings.push((key.to_owned(), value.to_owned()));
+        }
+        self.restart();
+    }
+
     /// Sends SIGTERM and returns the exit code.
     pub fn terminate(&mut self) -> Option<i32> {
         self.process.take().unwrap().terminate().unwrap().code()

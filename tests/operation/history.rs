@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::{Value, json};
 use umbel_core::time::Timestamp;
-use umbel_tests::{HttpResponse, Node, Session, eventually, umbel};
+use umbel_tests::{ClickHouseServer, HttpResponse, Node, Session, eventually, umbel};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const MINUTE: u64 = 60_000;
@@ -95,18 +95,28 @@ fn field_values(entries: &[Value], name: &str) -> Vec<String> {
 
 #[test]
 fn a_days_history_matches_the_telemetry_after_a_crash() {
-    let mut node = Node::start();
-    let yesterday = now(&node) / DAY * DAY - DAY;
+    check_a_days_history(&mut Node::start());
+}
+
+#[test]
+#[ignore = "system: needs chdb"]
+fn a_days_history_in_clickhouse_matches_the_telemetry() {
+    let server = ClickHouseServer::start();
+    check_a_days_history(&mut server.start_node(&[]));
+}
+
+fn check_a_days_history(node: &mut Node) {
+    let yesterday = now(node) / DAY * DAY - DAY;
     for (device, site) in [("oven", "hq"), ("probe", "hq"), ("far", "away")] {
         send(
-            &node,
+            node,
             "PUT",
             &format!("devices/{device}"),
             &json!({ "site": site }),
         );
     }
     let value = |minute: u64| f64::from(u16::try_from(minute * 37 % 400).unwrap()) / 4.0 - 10.0;
-    let mut oven = connect(&node, "oven");
+    let mut oven = connect(node, "oven");
     // The latest hour first, as after an outage.
     for hour in (0..24).rev() {
         let minutes = hour * 60..(hour + 1) * 60;
@@ -118,23 +128,23 @@ fn a_days_history_matches_the_telemetry_after_a_crash() {
     for (after, t) in [(0, 20), (HOUR, 99), (HOUR - 1000, 26), (HOUR / 2, 23)] {
         for device in ["probe", "far"] {
             let values = json!({ "timestamp": eight + after, "t": t });
-            report(&mut connect(&node, device), device, &values);
+            report(&mut connect(node, device), device, &values);
         }
     }
     wait_for_entries(
-        &node,
+        node,
         "devices/far/history?metric=t&from=yesterday",
         "points",
         4,
     );
     wait_for_entries(
-        &node,
+        node,
         "devices/probe/history?metric=t&from=yesterday",
         "points",
         4,
     );
     let raw = "devices/oven/history?metric=t&from=-3d";
-    wait_for_entries(&node, raw, "points", 1440);
+    wait_for_entries(node, raw, "points", 1440);
     node.kill();
     node.restart();
 
@@ -147,7 +157,7 @@ fn a_days_history_matches_the_telemetry_after_a_crash() {
             1
         ])
     };
-    let samples = get(&node, raw);
+    let samples = get(node, raw);
     assert_eq!(chart(&samples), (0..1440).map(sent).collect::<Vec<_>>());
     assert!(millis(&samples["points"][0]["received_at"]) >= yesterday + DAY);
     let two_minutes = |minute| {
@@ -160,14 +170,14 @@ fn a_days_history_matches_the_telemetry_after_a_crash() {
             2
         ])
     };
-    let steps = get(&node, &format!("{raw}&step=2m"));
+    let steps = get(node, &format!("{raw}&step=2m"));
     assert_eq!(
         chart(&steps),
         (0..1440).step_by(2).map(two_minutes).collect::<Vec<_>>()
     );
-    an_hour_is_aggregated_for_a_device_and_a_site(&node, eight);
-    exports_have_everything(&node);
-    errors_name_the_invalid_parameter(&node);
+    an_hour_is_aggregated_for_a_device_and_a_site(node, eight);
+    exports_have_everything(node);
+    errors_name_the_invalid_parameter(node);
 }
 
 fn an_hour_is_aggregated_for_a_device_and_a_site(node: &Node, eight: u64) {
@@ -255,35 +265,45 @@ fn errors_name_the_invalid_parameter(node: &Node) {
 
 #[test]
 fn the_timeline_lists_events_and_past_presence_can_be_queried() {
-    let node = Node::start();
+    check_timeline(&Node::start());
+}
+
+#[test]
+#[ignore = "system: needs chdb"]
+fn the_timeline_and_past_presence_work_with_clickhouse() {
+    let server = ClickHouseServer::start();
+    check_timeline(&server.start_node(&[]));
+}
+
+fn check_timeline(node: &Node) {
     let doors = json!({ "topics": ["doors/{device}"], "event": { "kind_pointer": "/type" } });
-    send(&node, "PUT", "streams/doors", &json!({ "spec": doors }));
-    let timeline = |count| wait_for_entries(&node, "devices/door/timeline", "items", count);
-    send(&node, "PUT", "devices/door", &json!({ "site": "hq" }));
-    let mut door = connect(&node, "door");
-    let _lamp = connect(&node, "lamp");
+    send(node, "PUT", "streams/doors", &json!({ "spec": doors }));
+    let timeline = |count| wait_for_entries(node, "devices/door/timeline", "items", count);
+    send(node, "PUT", "devices/door", &json!({ "site": "hq" }));
+    let mut door = connect(node, "door");
+    let _lamp = connect(node, "lamp");
     door.publish("doors/door", r#"{"type":"opened"}"#);
     timeline(3);
-    let online = now(&node);
-    eventually("the clock advances", || (now(&node) > online).then_some(()));
+    let online = now(node);
+    eventually("the clock advances", || (now(node) > online).then_some(()));
     door.disconnect();
     let offline = millis(&timeline(4)[0]["at"]);
     send(
-        &node,
+        node,
         "POST",
         "devices/door/commands",
         &json!({ "name": "reboot", "id": "r-17" }),
     );
     timeline(5);
     send(
-        &node,
+        node,
         "PUT",
         "devices/door",
         &json!({ "site": "hq", "region": "eu" }),
     );
-    let _door = connect(&node, "door");
+    let _door = connect(node, "door");
     let entries = eventually("the device is online again", || {
-        let entries = get(&node, "devices/door/timeline")["items"]
+        let entries = get(node, "devices/door/timeline")["items"]
             .as_array()?
             .clone();
         (entries
@@ -307,15 +327,15 @@ fn the_timeline_lists_events_and_past_presence_can_be_queried() {
     assert_eq!(summaries[..7], expected);
     let (mut paged, mut cursor) = (Vec::new(), Some(String::new()));
     while let Some(more) = cursor {
-        let page = get(&node, &format!("devices/door/timeline?limit=2{more}"));
+        let page = get(node, &format!("devices/door/timeline?limit=2{more}"));
         paged.extend(page["items"].as_array().unwrap().clone());
         cursor = page["next"].as_str().map(|next| format!("&cursor={next}"));
     }
     assert!(paged.ends_with(&entries), "{paged:?}");
-    assert_eq!(ctl(&node, "timeline door --kind event").lines().count(), 2);
+    assert_eq!(ctl(node, "timeline door --kind event").lines().count(), 2);
 
-    check_past_presence(&node, online, offline);
-    heartbeats_are_listed_and_counted(&node);
+    check_past_presence(node, online, offline);
+    heartbeats_are_listed_and_counted(node);
 }
 
 fn check_past_presence(node: &Node, online: u64, offline: u64) {
@@ -372,16 +392,26 @@ fn heartbeats_are_listed_and_counted(node: &Node) {
 
 #[test]
 fn a_site_scope_hides_other_sites_and_an_earlier_device_with_the_same_id() {
-    let node = Node::start();
+    check_site_scope(&Node::start());
+}
+
+#[test]
+#[ignore = "system: needs chdb"]
+fn a_site_scope_applies_to_clickhouse() {
+    let server = ClickHouseServer::start();
+    check_site_scope(&server.start_node(&[]));
+}
+
+fn check_site_scope(node: &Node) {
     let anna = json!({ "password": "correct horse battery", "roles": ["viewer"] });
     send(
-        &node,
+        node,
         "POST",
         "users",
         &json!({ "name": "anna", "spec": anna }),
     );
     let token = json!({ "name": "hq", "spec": { "user": "anna", "devices": "site:hq" } });
-    let token = send(&node, "POST", "tokens", &token);
+    let token = send(node, "POST", "tokens", &token);
     let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
     let as_anna = |path: &str| {
         node.http(
@@ -394,29 +424,27 @@ fn a_site_scope_hides_other_sites_and_an_earlier_device_with_the_same_id() {
 
     let live = |device: &str, site: &str, values: Value| {
         send(
-            &node,
+            node,
             "PUT",
             &format!("devices/{device}"),
             &json!({ "site": site }),
         );
-        let mut session = connect(&node, device);
+        let mut session = connect(node, device);
         report(&mut session, device, &values);
         session
     };
     let _vault = live("vault", "lab", json!({ "t": 666, "secret": 1 }));
     live("cam", "lab", json!({ "t": 666, "secret": 1 })).disconnect();
-    wait_for_entries(&node, "devices/cam/timeline?kind=presence", "items", 2);
-    wait_for_entries(&node, "devices/cam/history?metric=t", "points", 1);
+    wait_for_entries(node, "devices/cam/timeline?kind=presence", "items", 2);
+    wait_for_entries(node, "devices/cam/history?metric=t", "points", 1);
     assert_eq!(as_anna("devices/cam/history?metric=t").status, 404);
-    let before = now(&node);
-    send(&node, "DELETE", "devices/cam", &Value::Null);
-    let deleted = now(&node);
-    eventually("the clock advances", || {
-        (now(&node) > deleted).then_some(())
-    });
+    let before = now(node);
+    send(node, "DELETE", "devices/cam", &Value::Null);
+    let deleted = now(node);
+    eventually("the clock advances", || (now(node) > deleted).then_some(()));
     let _cam = live("cam", "hq", json!({ "t": 21 }));
     // A caller with access to all devices sees both samples.
-    wait_for_entries(&node, "devices/cam/history?metric=t", "points", 2);
+    wait_for_entries(node, "devices/cam/history?metric=t", "points", 2);
 
     only_the_present_cam_is_shown(&as_anna, before);
     assert_eq!(as_anna("history/export?device=vault").status, 404);

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use umbel_core::time::Timestamp;
-use umbel_tests::{Node, Session, eventually};
+use umbel_tests::{ClickHouseServer, Node, Session, eventually};
 
 use crate::operation::alerts::define;
 
@@ -23,6 +23,15 @@ fn now(node: &Node) -> u64 {
 #[test]
 fn history_keeps_local_days_and_the_health_of_each_heartbeat() {
     let node = Node::start();
+    local_times_are_grouped_into_local_days(&node);
+    heartbeats_keep_their_status_and_errors(&node);
+}
+
+#[test]
+#[ignore = "system: needs chdb"]
+fn clickhouse_keeps_local_days_and_the_health_of_each_heartbeat() {
+    let server = ClickHouseServer::start();
+    let node = server.start_node(&[]);
     local_times_are_grouped_into_local_days(&node);
     heartbeats_keep_their_status_and_errors(&node);
 }

@@ -95,6 +95,12 @@ pub(crate) struct Options {
     /// Also write and check telemetry, sink records, attachments, catalog changes and audit entries.
     #[arg(long)]
     data: bool,
+    /// Store history in a new database on this ClickHouse server. Each acknowledged report must then appear exactly once.
+    #[arg(long, value_name = "URL", requires = "data")]
+    clickhouse: Option<String>,
+    /// File with the password of the ClickHouse user `umbel`.
+    #[arg(long, value_name = "FILE", requires = "clickhouse")]
+    clickhouse_password_file: Option<PathBuf>,
     /// Minimum pause in milliseconds between two operations of a worker or a queue's publisher. Reduces the CPU load.
     #[arg(long, default_value_t = 0)]
     pause_ms: u64,
@@ -118,16 +124,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let seed = options.seed.unwrap_or_else(|| rand::rng().random());
     announce(&options, seed, &folder);
     let steps = plan_steps(&options, seed)?;
-    let nodes = Nodes::start(Plan {
-        umbel: &options.umbel,
-        upgrade_from: options.upgrade_from.as_deref(),
-        folder: &folder,
-        nodes: options.nodes,
-        shards: options.shards,
-        faults: &options.faults,
-    })
-    .await
-    .with_context(|| format!("the files are in {}", folder.display()))?;
+    let nodes = start_nodes(&options, &folder).await?;
     let history = Arc::new(History::new());
     let needs_steady = |kind: &Kind| kind.must_keep_devices_online();
     let steady = if options.faults.iter().any(needs_steady) {
@@ -181,6 +178,30 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     conclude(&options, seed, found, &history.events(), &folder)
 }
 
+async fn start_nodes(options: &Options, folder: &std::path::Path) -> Result<Nodes> {
+    let mut history_config = String::new();
+    if let Some(url) = &options.clickhouse {
+        ensure!(
+            !options.faults.iter().any(|kind| kind.needs_network()),
+            "--clickhouse does not work with network faults, whose namespaces cannot reach the server"
+        );
+        history_config =
+            umbel_testbed::clickhouse_config(url, options.clickhouse_password_file.as_deref())?;
+    }
+
+    Nodes::start(Plan {
+        umbel: &options.umbel,
+        upgrade_from: options.upgrade_from.as_deref(),
+        folder,
+        nodes: options.nodes,
+        shards: options.shards,
+        faults: &options.faults,
+        history_config: &history_config,
+    })
+    .await
+    .with_context(|| format!("the files are in {}", folder.display()))
+}
+
 fn plan_steps(options: &Options, seed: u64) -> Result<Vec<Step>> {
     let deletes_data = |kind: &Kind| matches!(kind, Kind::Clock | Kind::CrashPoint);
     ensure!(
@@ -230,6 +251,10 @@ fn announce(options: &Options, seed: u64, folder: &std::path::Path) {
             .rollouts
             .map(|devices| format!(" --rollouts {devices}")),
         options.data.then(|| " --data".to_owned()),
+        options
+            .clickhouse
+            .as_ref()
+            .map(|url| format!(" --clickhouse {url}")),
         options
             .upgrade_from
             .as_ref()

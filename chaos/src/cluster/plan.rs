@@ -27,6 +27,7 @@ pub(super) struct Plan<'a> {
     pub(super) nodes: usize,
     pub(super) shards: u16,
     pub(super) faults: &'a [Kind],
+    pub(super) history_config: &'a str,
 }
 
 /// One node's launcher and fault-injection resources.
@@ -89,7 +90,7 @@ impl Plan<'_> {
         let launcher = Launcher::new(
             program,
             &folder,
-            &(config.config() + &bootstrap + EXTRA_CONFIG),
+            &(config.config() + &bootstrap + EXTRA_CONFIG + self.history_config),
         )?;
         Ok(NodeResources {
             launcher: launcher.in_namespace(namespace).environment(environment),

@@ -28,7 +28,7 @@ use umbel_core::{
     streams::{Author, TELEMETRY},
     time::Timestamp,
 };
-use umbel_testbed::{Launcher, Process, http, single_node_config, usage};
+use umbel_testbed::{Launcher, Process, clickhouse_config, http, single_node_config, usage};
 
 use super::{
     basics::{Wave, connect_all},
@@ -68,6 +68,13 @@ pub(crate) struct IngestArgs {
     /// Measure the cost of SQL rules instead, on four nodes with `--devices` connections each.
     #[arg(long)]
     rules: bool,
+    /// Also measure a node that stores history in a new database on this ClickHouse server. Adds its cost, the ratio to the
+    /// embedded store, and its rate.
+    #[arg(long, value_name = "URL", conflicts_with = "rules")]
+    clickhouse: Option<String>,
+    /// File with the password of the ClickHouse user `umbel`.
+    #[arg(long, value_name = "FILE", requires = "clickhouse")]
+    clickhouse_password_file: Option<PathBuf>,
     /// Write the result to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -89,6 +96,9 @@ struct Round {
     insert: f64,
     /// Reports per second that Umbel ingested, with history.
     rate: f64,
+    /// The cost with history in ClickHouse, without the server's.
+    clickhouse: f64,
+    clickhouse_rate: f64,
 }
 
 /// Measures and prints the table.
@@ -101,10 +111,19 @@ pub(crate) async fn run(args: IngestArgs) -> Result<()> {
     let mut rounds = Vec::new();
     for round in 0..args.rounds {
         eprintln!("round {} of {}", round + 1, args.rounds);
-        let (umbel, rate) = args.measure_umbel(round as usize).await?;
+        let (umbel, rate) = args.measure_umbel(round as usize, "").await?;
+        let ([.., clickhouse], clickhouse_rate) = match &args.clickhouse {
+            Some(url) => {
+                let config = clickhouse_config(url, args.clickhouse_password_file.as_deref())?;
+                args.measure_umbel(round as usize, &config).await?
+            },
+            None => ([0.0; 3], 0.0),
+        };
         rounds.push(Round {
             umbel,
             rate,
+            clickhouse,
+            clickhouse_rate,
             mosquitto: args.measure_mosquitto().await?,
             decode: block_in_place(|| args.measure_decoding())?,
             insert: block_in_place(|| args.measure_inserts())?,
@@ -115,7 +134,7 @@ pub(crate) async fn run(args: IngestArgs) -> Result<()> {
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied().unwrap_or_default()
     };
-    let rows = [
+    let mut rows = vec![
         ("mqtt", middle(&|one| one.umbel[0])),
         ("decode", middle(&|one| one.decode)),
         (
@@ -132,6 +151,13 @@ pub(crate) async fn run(args: IngestArgs) -> Result<()> {
             middle(&|one| one.umbel[2] / (one.mosquitto + one.insert)),
         ),
     ];
+    if args.clickhouse.is_some() {
+        rows.extend([
+            ("clickhouse", middle(&|one| one.clickhouse)),
+            ("ch_ratio", middle(&|one| one.clickhouse / one.umbel[2])),
+            ("ch_rate", middle(&|one| one.clickhouse_rate)),
+        ]);
+    }
     args.print(&rows, middle(&|one| one.rate))
 }
 
@@ -164,9 +190,10 @@ impl IngestArgs {
         Ok(())
     }
 
-    pub(super) fn start_node(&self, folder: &Path) -> Result<Process> {
+    pub(super) fn start_node(&self, folder: &Path, more_config: &str) -> Result<Process> {
         fs::create_dir_all(folder)?;
-        let config = single_node_config(&folder.join("data")) + "[log]\nlevel = \"warn\"\n";
+        let config =
+            single_node_config(&folder.join("data")) + "[log]\nlevel = \"warn\"\n" + more_config;
         let program = programs::sibling_program("umbel", self.umbel.as_deref())?;
         Launcher::new(&program, folder, &config)?.start()
     }
@@ -180,10 +207,12 @@ impl IngestArgs {
     }
 
     /// Measures the cost of each of [`LEVELS`] in rotating order, and the rate with history.
-    async fn measure_umbel(&self, round: usize) -> Result<([f64; 3], f64)> {
+    async fn measure_umbel(&self, round: usize, more_config: &str) -> Result<([f64; 3], f64)> {
         let folder = tempfile::tempdir()?;
-        let node = block_in_place(|| self.start_node(folder.path()))?;
+        let node = block_in_place(|| self.start_node(folder.path(), more_config))?;
         let api = node.at("http")?;
+        // This query also waits for the tables in ClickHouse.
+        http::get(api, "/api/v1/history/outages").await?;
         let spec = json!({"topics": ["umbel/devices/{device}/no-record"], "history": false});
         create(api, "streams/no-record", &spec).await?;
         let mut clients = self.connect(node.at("mqtt")?).await?;

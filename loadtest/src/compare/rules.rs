@@ -47,7 +47,7 @@ async fn take_turns(args: &IngestArgs, setups: &[Setup]) -> Result<Vec<f64>> {
     let folder = tempfile::tempdir()?;
     let mut nodes = Vec::new();
     for (name, rules, _) in setups {
-        let node = block_in_place(|| args.start_node(&folder.path().join(name)))?;
+        let node = block_in_place(|| args.start_node(&folder.path().join(name), ""))?;
         for (n, rule) in rules.iter().enumerate() {
             create(node.at("http")?, &format!("rules/r{n}"), rule).await?;
         }

@@ -5,6 +5,7 @@
 //! errors describe the attempted operation. Dropping a value releases its resource: processes are
 //! killed and namespaces are removed.
 
+mod clickhouse;
 mod clock;
 mod cluster;
 mod command;
@@ -19,6 +20,7 @@ pub mod tunnel;
 mod usage;
 mod wait;
 
+pub use clickhouse::clickhouse_config;
 pub use clock::Clock;
 pub use cluster::{ClusterNode, is_cluster_healthy, link_address};
 pub use command::{Outcome, outcome, run_checked};

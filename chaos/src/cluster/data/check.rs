@@ -84,15 +84,17 @@ impl fmt::Display for Finding {
     }
 }
 
+/// `is_external` means that the nodes do not store the data, so none of their faults may lose it.
 pub(super) fn compare(
     kind: DataKind,
     writes: &Writes,
     stored: &BTreeSet<String>,
     faults: &[FaultRecord],
+    is_external: bool,
 ) -> Finding {
     let missing = writes.iter().filter(|(key, _)| !stored.contains(*key));
     let (allowed, mut lost): (Vec<_>, Vec<_>) =
-        missing.partition(|(_, write)| may_be_lost(kind, write, faults));
+        missing.partition(|(_, write)| !is_external && may_be_lost(kind, write, faults));
     lost.sort_by_key(|(_, write)| write.at);
     let lost = lost.into_iter().map(|(key, Acknowledgment { at, node })| {
         let (name, ended) = (
@@ -157,7 +159,7 @@ mod tests {
         let at = Duration::from_secs(10);
         let writes = ["a", "b"].map(|key| (key.to_owned(), Acknowledgment { at, node: 0 }));
         let stored = stored.iter().map(|key| (*key).to_owned()).collect();
-        compare(kind, &writes.into(), &stored, faults)
+        compare(kind, &writes.into(), &stored, faults, false)
     }
 
     fn allowed_losses(faults: &[FaultRecord]) -> Vec<DataKind> {
@@ -185,7 +187,7 @@ mod tests {
     #[test]
     fn a_check_is_void_unless_a_write_had_to_survive_a_fault() {
         let (kind, kill) = (DataKind::Sample, [fault(Kind::KillOwner, 5, 0)]);
-        let idle = compare(kind, &Writes::new(), &BTreeSet::new(), &kill);
+        let idle = compare(kind, &Writes::new(), &BTreeSet::new(), &kill, false);
         assert!(idle.void().is_some());
         assert!(check(kind, &["a", "b"], &kill).void().is_some());
         assert!(

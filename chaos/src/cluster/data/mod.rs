@@ -43,6 +43,7 @@ pub(super) struct DataLoad {
     journal: Arc<Journal>,
     webhook: Webhook,
     devices: u16,
+    uses_clickhouse: bool,
     heals_within: Duration,
 }
 
@@ -73,6 +74,7 @@ impl DataLoad {
             journal,
             webhook,
             devices,
+            uses_clickhouse: options.clickhouse.is_some(),
             heals_within: within,
         })
     }
@@ -94,11 +96,13 @@ impl DataLoad {
         self.webhook.set_up(true);
         let (reader, mut findings) = (Reader { nodes, load: self }, Vec::new());
         for kind in DataKind::ALL {
+            let is_external = self.uses_clickhouse && kind == DataKind::Sample;
             let began = Instant::now();
             let finding = loop {
                 let stored = reader.read(kind).await;
                 let writes = self.journal.writes(kind);
-                let finding = stored.map(|stored| check::compare(kind, &writes, &stored, faults));
+                let finding = stored
+                    .map(|stored| check::compare(kind, &writes, &stored, faults, is_external));
                 // Spools need time to drain, and an election can interrupt a read.
                 let is_complete = finding.as_ref().is_ok_and(|found| found.lost.is_empty());
                 if is_complete || began.elapsed() > self.heals_within {

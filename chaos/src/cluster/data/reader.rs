@@ -56,7 +56,13 @@ impl Reader<'_> {
             let values = points
                 .iter()
                 .filter_map(|point| point.get("value")?.as_f64());
-            keys.extend(values.map(|n| key(&device, n)));
+            for n in values {
+                let is_new = keys.insert(key(&device, n));
+                ensure!(
+                    is_new || !self.load.uses_clickhouse,
+                    "report {n} of {device} appears twice"
+                );
+            }
         }
         Ok(keys)
     }

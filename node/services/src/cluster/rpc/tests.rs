@@ -650,3 +650,32 @@ fn the_request_for_the_last_change_keeps_its_encoding() {
 fn the_request_for_lost_changes_keeps_its_encoding() {
     assert_encoding(&NodeRequest::RuleLoss(crate::rules::GetRuleLoss), "1e");
 }
+
+#[test]
+fn the_request_for_local_history_keeps_its_encoding() {
+    let query = umbel_history::Query::FirstChanges {
+        devices: umbel_history::Devices::Named(Vec::new()),
+        after: NOW,
+    };
+    let request = crate::history::service::QueryLocalHistory(Box::new(query));
+    assert_encoding(&NodeRequest::LocalHistory(request), "1f03000006");
+}
+
+#[test]
+fn the_erasure_requests_keep_their_encoding() {
+    use crate::history::erasure::rpc::{AnnounceErasure, GetPurged};
+
+    let erasure = umbel_core::streams::Erasure {
+        number: 4,
+        device: DeviceId::parse("a").unwrap(),
+        cutoff: Timestamp::from_millis(5),
+    };
+    assert_encoding(
+        &NodeRequest::AnnounceErasure(AnnounceErasure(erasure)),
+        "2004016105",
+    );
+    assert_encoding(
+        &NodeRequest::Purged(GetPurged { origin: NodeId(2) }),
+        "2102",
+    );
+}

@@ -1,0 +1,128 @@
+//! Failed inserts, the spool, and unusable replicas.
+
+use std::{net::TcpListener, ops::Range, sync::Arc};
+
+use futures_util::FutureExt as _;
+use umbel_core::{cluster::Release, ids::NodeId, streams::Readings};
+use umbel_history::{Query, clickhouse::Rows};
+use umbel_storage::{Boot, memory::MemoryNodes, nodes::Nodes};
+use umbel_tests::ClickHouseServer;
+
+use super::{ClickHouse, at, range, recover, settings, start, target, write};
+
+/// Equal reports without a device timestamp. Only their sequences distinguish them.
+fn reports(sequences: Range<u64>) -> Rows {
+    let mut readings = Readings::default();
+    readings.push("t", 1.0).unwrap();
+    let mut rows = Rows::default();
+    for sequence in sequences {
+        rows.record("oven", at(5), at(5), sequence, &readings);
+    }
+    rows
+}
+
+async fn count_samples(clickhouse: &ClickHouse) -> usize {
+    let query = Query::Samples {
+        devices: vec![target("oven", 0)],
+        metrics: Vec::new(),
+        range: range(0, 9),
+        after: None,
+        limit: 100,
+    };
+    recover(clickhouse).await;
+    clickhouse.query(&query).await.unwrap().samples.len()
+}
+
+#[tokio::test]
+async fn a_full_spool_and_a_full_queue_reject_reports() {
+    let folder = tempfile::tempdir().unwrap();
+    let clickhouse = start(&settings(folder.path(), Vec::new()));
+    let rows = reports(0..20_000);
+    assert!(write(&clickhouse, &rows).await && clickhouse.has_backlog());
+    assert!(!write(&clickhouse, &rows).await);
+
+    // The writer cannot run until this task yields.
+    let queued = (0..100)
+        .take_while(|_| write(&clickhouse, &rows).now_or_never().is_none())
+        .count();
+    assert_eq!(queued, (32_usize << 20).div_ceil(rows.bytes()));
+}
+
+#[tokio::test]
+async fn rows_that_no_publisher_resends_are_spooled_in_reject_mode() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut settings = settings(folder.path(), Vec::new());
+    settings.acknowledges_spooled = false;
+    let clickhouse = start(&settings);
+    assert!(!write(&clickhouse, &reports(0..1)).await);
+    assert!(!clickhouse.has_backlog());
+
+    clickhouse
+        .writer
+        .append(None, |rows| rows.extend(&reports(1..2)));
+    clickhouse.writer.flush().await;
+    assert!(clickhouse.has_backlog());
+}
+
+#[tokio::test]
+async fn recording_waits_until_all_nodes_can_read_clickhouse() {
+    let folder = tempfile::tempdir().unwrap();
+    let nodes = Arc::new(MemoryNodes::new(NodeId(1), Boot(1)));
+    let clickhouse = ClickHouse::start(
+        &settings(folder.path(), Vec::new()),
+        &(Arc::clone(&nodes) as Arc<dyn Nodes>),
+    );
+
+    nodes.set_oldest_release(Release::V0_3);
+    assert!(!clickhouse.is_recording() && clickhouse.warning().is_some());
+    nodes.set_oldest_release(Release::V0_4);
+    assert!(clickhouse.is_recording());
+}
+
+#[tokio::test]
+#[ignore = "system: needs chdb"]
+async fn a_spooled_report_is_stored_once_after_each_fault() {
+    let server = ClickHouseServer::start();
+    let folder = tempfile::tempdir().unwrap();
+    let clickhouse = start(&settings(folder.path(), vec![server.url.clone()]));
+
+    for (sequence, fault) in (0..).zip(["down", "lose_response", "read_only", "stall"]) {
+        recover(&clickhouse).await;
+        server.fault(fault);
+        assert!(
+            write(&clickhouse, &reports(sequence..sequence + 1)).await,
+            "{fault}"
+        );
+        assert!(
+            clickhouse.has_backlog() && clickhouse.warning().is_some(),
+            "{fault}"
+        );
+        server.fault("none");
+    }
+    assert_eq!(count_samples(&clickhouse).await, 4);
+}
+
+#[tokio::test]
+#[ignore = "system: needs chdb"]
+async fn the_second_replica_stores_a_rejected_and_retried_report_once() {
+    let server = ClickHouseServer::start();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let urls = vec![
+        format!("http://{}", silent.local_addr().unwrap()),
+        server.url.clone(),
+    ];
+    let folder = tempfile::tempdir().unwrap();
+    let mut settings = settings(folder.path(), urls);
+    settings.acknowledges_spooled = false;
+    let clickhouse = start(&settings);
+    recover(&clickhouse).await;
+
+    server.fault("lose_response");
+    assert!(!write(&clickhouse, &reports(0..2)).await);
+    assert!(!write(&clickhouse, &reports(2..4)).await);
+    server.fault("none");
+    recover(&clickhouse).await;
+
+    assert!(write(&clickhouse, &reports(4..6)).await);
+    assert_eq!(count_samples(&clickhouse).await, 2);
+}
