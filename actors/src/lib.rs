@@ -36,6 +36,7 @@ mod configurations;
 mod contracts;
 mod controllers;
 mod device;
+mod erasure;
 mod events;
 mod feed;
 mod fleet;

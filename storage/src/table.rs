@@ -61,10 +61,12 @@ pub enum Table {
     Change = 27,
     /// The recent changes of a shadow's `desired`: key as in [`Self::Shadow`]. Since 0.4.
     ShadowHistory = 28,
+    /// The log of history erasures, in the first shard: key = kind of row, then a number (see `actors`). Since 0.4.
+    Erasure = 29,
 }
 
 impl Table {
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 27] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -91,6 +93,7 @@ impl Table {
         Self::Latest,
         Self::Change,
         Self::ShadowHistory,
+        Self::Erasure,
     ];
 
     /// The table of a number on disk.

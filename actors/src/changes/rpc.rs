@@ -189,7 +189,7 @@ impl Rpc for DeleteHistory {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let work = Work::DeleteHistory(self.kind);
+        let work = Work::DeleteHistory(Some(self.kind));
         fleet
             .call_actor(&self.client, CommandKind::Shadow, work, None)
             .await

@@ -131,7 +131,7 @@ impl CommandContext<'_> {
             },
             Work::Sync(order) => return Box::pin(self.sync(*order, hot)).await.map(|()| None),
             Work::DeleteHistory(kind) => {
-                return Box::pin(self.delete_history(&kind)).await.map(|()| None);
+                return Box::pin(self.delete_history(kind)).await.map(|()| None);
             },
             Work::Alarm(Alarm::Silence) => {
                 return Box::pin(self.handle_heartbeat_timeout(hot)).await;

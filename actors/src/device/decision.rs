@@ -162,9 +162,15 @@ impl CommandContext<'_> {
         history::put(client, kind, &next).map(Some)
     }
 
-    pub(super) async fn delete_history(&self, kind: &ShadowKind) -> Result<(), Refused> {
-        self.persist(vec![history::delete(self.slot.id(), kind)], true)
-            .await
+    pub(super) async fn delete_history(&self, kind: Option<ShadowKind>) -> Result<(), Refused> {
+        let write = match kind {
+            Some(kind) => Some(history::delete(self.slot.id(), &kind)),
+            None => history::delete_all(self.shard.rows(), self.slot.id())?,
+        };
+        match write {
+            Some(write) => self.persist(vec![write], true).await,
+            None => self.shard.ensure_term_for(self.slot.id(), self.term),
+        }
     }
 
     fn record_progress(

@@ -61,8 +61,8 @@ pub(crate) enum Work {
     Expire(Expired),
     /// A site sync job.
     Sync(Box<sync::SyncCommand>),
-    /// Deletes the history of a shadow's `desired`.
-    DeleteHistory(ShadowKind),
+    /// Deletes the history of `desired` of one shadow, or of all shadows.
+    DeleteHistory(Option<ShadowKind>),
 }
 
 /// Expired data of a device. The actor checks again before removing it.

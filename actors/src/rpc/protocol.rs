@@ -20,6 +20,7 @@ use crate::{
     changes::rpc::{ChangeRequest, ChangeResponse},
     configurations::rpc::GetConfigurationProgress,
     controllers::rpc::{ControllerRequest, ControllerResponse},
+    erasure::rpc::{ErasureRequest, ErasureResponse},
     events::rpc::{EventRequest, EventResponse},
     fleet::rpc::{
         EditDevice, GetClient, ListNamedShadows, ReadStaleShadow, ShadowCall, Unquarantine,
@@ -92,6 +93,7 @@ requests! {
         Resend(Resend) since V0_4 as "resend",
         Connects(OpenSessions) since V0_4 as "connects",
         Changes(Box<ChangeRequest>) since V0_4 as "changes",
+        Erasure(Box<ErasureRequest>) since V0_4 as "erasure",
     }
 }
 
@@ -138,5 +140,6 @@ responses! {
         Sorted(Box<SortedPage>),
         Connects(Vec<FleetResponse>),
         Changes(Box<ChangeResponse>),
+        Erasure(Box<ErasureResponse>),
     }
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use ractor::ActorId;
 use tokio::sync::{Notify, watch};
 use umbel_core::{
@@ -20,7 +20,7 @@ use umbel_core::{
     overload::Cause,
     profiles::Profiles,
     rollouts::Rollouts,
-    streams::HistoryPort,
+    streams::{ErasureLog, HistoryPort},
     time::Tick,
 };
 use umbel_storage::{ledger::Ledger, nodes::Nodes};
@@ -104,6 +104,7 @@ pub(crate) struct Common {
     pub(crate) relays: RelayWatches,
     /// Unset if the fleet stores no history.
     pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
+    pub(crate) erasures: Arc<RwLock<ErasureLog>>,
     /// Unset if the fleet has no router. Weak, because the router owns the fleet.
     gateways: OnceLock<Weak<dyn Gateways>>,
     /// Idle actors, longest idle first. Each awake actor appears at most once.
@@ -139,6 +140,7 @@ impl Common {
             profiles: ArcSwap::default(),
             relays: RelayWatches::default(),
             history: OnceLock::new(),
+            erasures: Arc::default(),
             gateways: OnceLock::new(),
             idle: Mutex::default(),
             serving: AtomicBool::new(false),

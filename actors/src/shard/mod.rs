@@ -103,6 +103,7 @@ pub(crate) struct Shard {
     pub(crate) certificates: ShardWriter,
     pub(crate) controllers: ShardWriter,
     pub(crate) events: ShardWriter,
+    pub(crate) erasures: ShardWriter,
     pub(crate) kv: ShardWriter,
     pub(crate) lists: ShardWriter<Manifests>,
     /// The linked sites for which this shard queues changes.
@@ -148,6 +149,7 @@ impl Shard {
             checkpoints: Checkpoints::default(),
             changes: ShardLog::default(),
             certificates: ShardWriter::default(),
+            erasures: ShardWriter::default(),
             kv: ShardWriter::default(),
             controllers: ShardWriter::default(),
             lists: ShardWriter::default(),

@@ -193,6 +193,8 @@ async fn save(shard: &Shard, limit: Option<usize>) -> Result<(), Refused> {
 async fn load(shard: &Shard) -> Result<(), Refused> {
     let (term, rows) = (shard.term()?, shard.rows());
     loop {
+        // An erasure must not run between the scan and the merge.
+        let _guard = shard.checkpoints.writer.lock_cache(shard).await?;
         let after = {
             let table = shard.latest.read();
             if table.is_loaded {
@@ -244,10 +246,24 @@ pub(super) fn accept(shard: &Shard, devices: Chunk) -> Result<(), Refused> {
     let term = shard.term()?;
     for (device, mut saved) in devices {
         if validate(shard, &device, &mut saved)? {
-            shard.latest.write().restore(&device, &saved, true);
+            let mut table = shard.latest.write();
+            let cutoff = shard.common.erasures.read().cutoff(device.as_str());
+            saved
+                .metrics
+                .retain(|(_, latest)| latest.at.min(saved.saved_at) >= cutoff);
+            table.restore(&device, &saved, true);
         }
     }
     shard.ensure_term(term)
+}
+
+/// Deletes the values of a device from memory and from storage.
+pub(crate) async fn erase(shard: &Shard, device: &DeviceId) -> Result<(), Refused> {
+    let mut guard = shard.checkpoints.writer.lock(shard).await?;
+    shard.latest.write().erase(device);
+    guard
+        .commit(vec![Write::delete(Table::Latest, device.as_str())])
+        .await
 }
 
 /// Returns `false` for the values of a device that was deleted, even if its ID is in use again.

@@ -187,6 +187,12 @@ impl LatestTable {
         self.devices.iter().map(|(id, entry)| (id, &entry.values))
     }
 
+    /// Removes the values of a device that may continue to report.
+    pub(super) fn erase(&mut self, device: &DeviceId) {
+        self.devices.remove(device);
+        self.arrivals.remove(device);
+    }
+
     /// Removes a deleted device.
     pub(crate) fn forget(&mut self, device: &DeviceId) {
         if self.devices.remove(device).is_some() {

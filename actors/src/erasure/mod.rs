@@ -1,0 +1,11 @@
+//! The log of history erasures, and the erasure of the data that a device's shard holds.
+
+mod client;
+mod owner;
+pub(crate) mod rpc;
+#[cfg(test)]
+mod tests;
+
+use umbel_core::ids::ShardId;
+
+const LOG_SHARD: ShardId = ShardId(0);

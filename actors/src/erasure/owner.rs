@@ -1,0 +1,113 @@
+//! Owner side of history erasure.
+
+use umbel_core::{
+    ids::{ClientId, DeviceId},
+    streams::{Erasure, ErasurePage, ErasureProgress},
+    time::Timestamp,
+};
+use umbel_storage::{Table, Write, codec};
+
+use crate::{
+    device::Work, fleet::LocalFleet, metrics::CommandKind, model::Refused, records::Rows,
+    shard::Shard, streams::checkpoint,
+};
+
+/// Format of a row.
+const FORMAT: u8 = 1;
+const ENTRY_PREFIX: &[u8] = b"e";
+const PROGRESS_KEY: &[u8] = b"p";
+const PAGE: usize = if cfg!(test) { 2 } else { 1_000 };
+
+pub(super) async fn record(
+    shard: &Shard,
+    device: DeviceId,
+    cutoff: Timestamp,
+) -> Result<Erasure, Refused> {
+    let mut guard = shard.erasures.lock(shard).await?;
+    let mut progress = read_progress(shard.rows())?;
+    // Numbers derive from the clock, so that a repair of the shard does not reuse them.
+    progress.recorded = (progress.recorded + 1).max(cutoff.millis());
+    let erasure = Erasure {
+        number: progress.recorded,
+        device,
+        cutoff,
+    };
+
+    let row = codec::encode(FORMAT, &erasure).map_err(|_too_large| Refused::TooLarge)?;
+    let entry = Write::put(Table::Erasure, entry_key(erasure.number), row);
+    guard.commit(vec![entry, put_progress(progress)?]).await?;
+    Ok(erasure)
+}
+
+pub(super) fn read(rows: Rows<'_>, after: u64) -> Result<ErasurePage, Refused> {
+    // Read this first, so that it does not cover an entry that commits after the scan.
+    let mut progress = read_progress(rows)?;
+    let start = entry_key(after);
+    let mut erasures = Vec::<Erasure>::new();
+    for (_, row) in rows.scan(Table::Erasure, ENTRY_PREFIX, Some(&start), PAGE)? {
+        erasures.push(codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why))?);
+    }
+
+    if let Some(last) = erasures.last() {
+        progress.recorded = last.number;
+    }
+    Ok(ErasurePage {
+        has_more: erasures.len() == PAGE,
+        erasures,
+        progress,
+    })
+}
+
+pub(super) async fn advance(shard: &Shard, purged: u64, expired: u64) -> Result<(), Refused> {
+    let mut guard = shard.erasures.lock(shard).await?;
+    let mut progress = read_progress(shard.rows())?;
+    progress.purged = progress.purged.max(purged);
+    // After a repair of the shard, the nodes can know erasures that the log has lost.
+    progress.recorded = progress.recorded.max(purged);
+
+    let oldest = read(shard.rows(), 0)?;
+    let mut expired = expired.min(progress.purged);
+    if oldest.has_more {
+        expired = expired.min(oldest.progress.recorded);
+    }
+    progress.expired = progress.expired.max(expired);
+
+    let mut writes = vec![put_progress(progress)?];
+    for erasure in oldest.erasures.iter().filter(|one| one.number <= expired) {
+        writes.push(Write::delete(Table::Erasure, entry_key(erasure.number)));
+    }
+    guard.commit(writes).await
+}
+
+pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Refused> {
+    let device = erasure.device.clone();
+    let client = ClientId::from(device.clone());
+    // From now on, a delayed report or handover cannot bring the values back.
+    fleet.common.erasures.write().insert(erasure);
+
+    let shard = fleet.shard(&client);
+    shard.last_words.forget(&client);
+    checkpoint::erase(shard, &device).await?;
+
+    let work = Work::DeleteHistory(None);
+    fleet
+        .call_actor(&client, CommandKind::Shadow, work, None)
+        .await
+        .map(drop)
+}
+
+fn read_progress(rows: Rows<'_>) -> Result<ErasureProgress, Refused> {
+    match rows.get(Table::Erasure, PROGRESS_KEY)? {
+        Some(row) => codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why)),
+        None => Ok(ErasureProgress::default()),
+    }
+}
+
+fn put_progress(progress: ErasureProgress) -> Result<Write, Refused> {
+    let row = codec::encode(FORMAT, &progress).map_err(|_too_large| Refused::TooLarge)?;
+    Ok(Write::put(Table::Erasure, PROGRESS_KEY, row))
+}
+
+fn entry_key(number: u64) -> Vec<u8> {
+    [ENTRY_PREFIX, &number.to_be_bytes()].concat()
+}

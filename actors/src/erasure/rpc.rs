@@ -1,0 +1,119 @@
+//! RPC messages of history erasure. Variants may only be appended.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::{
+    ids::{DeviceId, NodeId},
+    streams::{Erasure, ErasurePage},
+    time::Timestamp,
+};
+
+use super::{LOG_SHARD, owner};
+use crate::{
+    fleet::LocalFleet,
+    model::Refused,
+    responses,
+    rpc::{Rpc, Target, macros::requests},
+};
+
+requests! {
+    pub enum ErasureRequest -> ErasureResponse {
+        Record(RecordErasure) since V0_4,
+        Read(ReadErasures) since V0_4,
+        Advance(AdvanceErasures) since V0_4,
+        Clear(ClearDevice) since V0_4,
+    }
+}
+
+responses! {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    pub enum ErasureResponse {
+        Recorded(Erasure),
+        Page(ErasurePage),
+        Done(()),
+    }
+}
+
+/// Appends to the log. A retry appends a second entry with the same effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordErasure {
+    pub(super) device: DeviceId,
+    pub(super) cutoff: Timestamp,
+}
+
+impl Rpc for RecordErasure {
+    type Reply = Erasure;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(LOG_SHARD)
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        owner::record(fleet.erasure_shard()?, self.device, self.cutoff).await
+    }
+}
+
+/// Reads a page of the log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadErasures {
+    pub(super) after: u64,
+}
+
+impl Rpc for ReadErasures {
+    type Reply = ErasurePage;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(LOG_SHARD)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.erasure_shard()?;
+        let term = shard.term()?;
+        let page = owner::read(shard.rows(), self.after)?;
+        shard.ensure_term(term).map(|()| page)
+    }
+}
+
+/// Raises the positions of the log, and deletes a page of expired entries. Idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceErasures {
+    pub(super) purged: u64,
+    pub(super) expired: u64,
+}
+
+impl Rpc for AdvanceErasures {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(LOG_SHARD)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        owner::advance(fleet.erasure_shard()?, self.purged, self.expired).await
+    }
+}
+
+/// Deletes the latest values, the last heartbeat and the shadow history of a device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClearDevice {
+    pub(super) erasure: Erasure,
+}
+
+impl Rpc for ClearDevice {
+    type Reply = ();
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.erasure.device.as_str())
+    }
+
+    fn is_write(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Box::pin(owner::clear(fleet, self.erasure)).await
+    }
+}
