@@ -45,6 +45,14 @@ impl ClosedFile {
                     )
                 }
             },
+            Query::Devices { range, .. } => {
+                let (from, to) = range.millis();
+                if from % HOUR == 0 && to % HOUR == 0 {
+                    (&[Part::Hourly], (from, to))
+                } else {
+                    (&[Part::Samples, Part::Hourly], (from, to))
+                }
+            },
             Query::Timeline { range, .. } => (&[Part::Changes, Part::Events], range.millis()),
             Query::FirstChanges { after, .. } => (&[Part::Changes], (after.millis(), u64::MAX)),
             Query::Outages { range, .. } => (&[Part::Changes], (range.from.millis(), u64::MAX)),

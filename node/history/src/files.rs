@@ -135,6 +135,8 @@ impl Folder {
     /// Returns the total size of the files, and updates the gauge.
     pub(crate) fn measure(&self) -> u64 {
         let names = self.names().unwrap_or_default().into_iter();
+        // During a purge, a write-ahead log is as large as its file. That must not evict history.
+        let names = names.filter(|name| !name.ends_with("-wal"));
         let files = names.filter_map(|name| fs::metadata(self.path.join(name)).ok());
         let bytes: u64 = files.map(|file| file.len()).sum();
         #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]

@@ -16,8 +16,8 @@ use std::{
     time::SystemTime,
 };
 
-use parking_lot::Mutex;
-use umbel_core::time::Timestamp;
+use parking_lot::{Mutex, RwLock};
+use umbel_core::{streams::ErasureLog, time::Timestamp};
 
 use crate::{
     Config, Environment, FilePath, History,
@@ -52,6 +52,10 @@ impl Environment for PausableClock {
 
     fn free_bytes(&self) -> u64 {
         self.inner.free_bytes()
+    }
+
+    fn erasures(&self) -> Arc<RwLock<ErasureLog>> {
+        self.inner.erasures()
     }
 }
 
@@ -145,14 +149,7 @@ impl Inherited {
 
     /// Fails unless `bytes` more fit without evicting any history.
     pub fn check_space(&self, bytes: u64) -> io::Result<()> {
-        let free = self.environment.free_bytes();
-        let usable = free.saturating_sub(self.config.free_bytes_min);
-        if bytes > usable {
-            let why =
-                format!("the history needs {bytes} bytes, and the disk has {usable} to spare");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
-        }
-        Ok(())
+        self.config.check_space(self.environment.as_ref(), bytes)
     }
 
     /// Writes a part of a copy. Offset 0 starts the file again.

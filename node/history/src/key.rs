@@ -68,6 +68,13 @@ impl Key {
     }
 }
 
+/// Returns the inclusive ID range of all hourly rows for a day.
+pub(crate) const fn hourly_ids_of_day(day_of_month: u64) -> (i64, i64) {
+    let (first, _) = Key(KeyRange::ALL.first).hourly_ids(day_of_month);
+    let (_, last) = Key(KeyRange::ALL.last).hourly_ids(day_of_month);
+    (first, last)
+}
+
 /// Returns the window of the day that contains a chunk.
 pub(crate) const fn window_of(chunk_id: i64) -> u64 {
     chunk_id.cast_unsigned() >> (KEY_BITS + CHUNK_BITS)

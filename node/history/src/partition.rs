@@ -28,6 +28,9 @@ const SCHEMA: &str = "
 /// file on close.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A checkpoint blocks the writer while it waits for readers.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Marks for the earliest and latest time in late chunks.
 const LATE_FIRST: &str = "late_first";
 const LATE_LAST: &str = "late_last";
@@ -72,6 +75,42 @@ impl Partition {
             folder.sync()?;
         }
         Self::open(path, "PRAGMA synchronous = FULL; BEGIN IMMEDIATE")
+    }
+
+    /// Opens a file for writing, and overwrites all pages of its rows with zeros. Readers see the
+    /// old rows until the commit.
+    ///
+    /// Deleting single rows would leave the stale copies that page splits have made. `VACUUM` would
+    /// need space in the system's temporary directory.
+    pub(crate) fn begin_rewrite(path: &Path) -> Result<Self, FileError> {
+        let begin = "PRAGMA synchronous = FULL; PRAGMA secure_delete = ON; BEGIN IMMEDIATE";
+        let partition = Self::open(path, begin)?;
+        // Free pages can have old rows too. These rows occupy them, so that the deletion covers them.
+        let free_pages: i64 =
+            partition
+                .connection
+                .query_row("PRAGMA freelist_count", [], |row| row.get(0))?;
+        for id in -free_pages..0 {
+            partition.execute("INSERT INTO data VALUES (?1, zeroblob(4096))", [id])?;
+        }
+        partition.connection.execute_batch("DELETE FROM data")?;
+        Ok(partition)
+    }
+
+    pub(crate) fn commit_rewrite(self) -> Result<(), FileError> {
+        let delete = "DELETE FROM late WHERE id NOT IN (SELECT id FROM data)";
+        self.connection.execute_batch(delete)?;
+        self.commit()
+    }
+
+    /// Moves the write-ahead log into the file, and empties it. Returns `false` if a reader still
+    /// needs old pages.
+    pub(crate) fn checkpoint(path: &Path) -> Result<bool, FileError> {
+        let connection = connect(path)?;
+        connection.busy_timeout(CHECKPOINT_TIMEOUT)?;
+        let is_blocked: bool =
+            connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0))?;
+        Ok(!is_blocked)
     }
 
     fn open(path: &Path, begin: &str) -> Result<Self, FileError> {
@@ -138,7 +177,7 @@ impl Partition {
         Ok(())
     }
 
-    /// Writes an hourly row. Idempotent.
+    /// Writes a row. Idempotent.
     pub(crate) fn put(&self, id: i64, row: &[u8]) -> Result<(), FileError> {
         let put = "INSERT OR REPLACE INTO data VALUES (?1, ?2)";
         self.execute(put, params![id, row]).map(drop)

@@ -5,7 +5,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use umbel_core::time::Timestamp;
+use umbel_core::{streams::ErasureLog, time::Timestamp};
 
 use crate::{
     event::{Event, Kind, PresenceSnapshot},
@@ -95,6 +95,31 @@ pub enum Query {
         /// Bucket width in milliseconds.
         step: u64,
     },
+    /// Lists the devices with values, for [`QueryResult::into_devices`]. Since 0.4.
+    Devices {
+        range: TimeRange,
+        /// The last name of the previous page.
+        after: Option<String>,
+        limit: u32,
+    },
+}
+
+impl Query {
+    /// Raises each [`Target::since`] to the cutoff of the device's erasure.
+    pub fn exclude_erased(&mut self, erasures: &ErasureLog) {
+        let targets = match self {
+            Self::Samples { devices, .. } | Self::Series { devices, .. } => devices.as_mut_slice(),
+            Self::Timeline { device, .. } => std::slice::from_mut(device),
+            Self::FirstChanges { devices, .. } | Self::Outages { devices, .. } => match devices {
+                Devices::Named(targets) => targets.as_mut_slice(),
+                Devices::Share(_) => return,
+            },
+            Self::Devices { .. } => return,
+        };
+        for target in targets {
+            target.since = target.since.max(erasures.cutoff(&target.device));
+        }
+    }
 }
 
 /// Sort key of a sample. All samples of one report share it.
@@ -242,7 +267,29 @@ impl QueryResult {
                     self.outages.entry(at).or_default().merge(outage);
                 }
             },
+            Query::Devices { limit, .. } => {
+                self.first_changes.extend(other.first_changes);
+                while self.first_changes.len() > *limit as usize {
+                    self.first_changes.pop_last();
+                }
+            },
         }
+    }
+
+    /// Adds a name to the result of [`Query::Devices`]. The names are the keys of `first_changes`,
+    /// because a new field would change the wire format.
+    pub fn add_device(&mut self, device: &str) {
+        let placeholder = FirstChange {
+            at: Timestamp::default(),
+            before: None,
+            is_deleted: false,
+        };
+        self.first_changes.insert(device.to_owned(), placeholder);
+    }
+
+    /// Returns the result of [`Query::Devices`] in name order.
+    pub fn into_devices(self) -> Vec<String> {
+        self.first_changes.into_keys().collect()
     }
 
     pub(crate) fn trim_samples(&mut self, limit: u32) {

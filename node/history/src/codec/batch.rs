@@ -39,6 +39,16 @@ impl<'a> Record<'a> {
         })
     }
 
+    /// Concatenates the records of one device.
+    pub(crate) fn encode_all(records: &[Self]) -> Vec<u8> {
+        let (mut out, mut previous) = (Vec::new(), 0);
+        for record in records {
+            record.put(&mut out, previous);
+            previous = record.received;
+        }
+        out
+    }
+
     /// Decodes the concatenated records of one device.
     pub(crate) fn decode_all(bytes: &'a [u8]) -> impl Iterator<Item = Self> {
         let (mut reader, mut previous) = (Reader(bytes), 0);

@@ -157,6 +157,60 @@ pub(crate) fn read(
     Some(())
 }
 
+/// Encodes a chunk again, without the reports that arrived before `cutoff`. The result is empty if
+/// none remains.
+pub(crate) fn erase(bytes: &[u8], dictionary: &Dictionary, cutoff: u64) -> Option<Vec<u8>> {
+    let mut reader = Reader(bytes);
+    let mut out = Vec::new();
+    while !reader.is_empty() {
+        let original = reader.0;
+        let count = reader.size().filter(|count| *count <= RECORDS_MAX)?;
+        let width = reader.size()?;
+        let at = read_integers(&mut reader, count, |time| time)?;
+        let delays = read_integers(&mut reader, count, |delay| delay)?;
+        let arrivals = at
+            .iter()
+            .zip(&delays)
+            .map(|(at, delay)| at.wrapping_add(*delay));
+        let mask: Vec<_> = arrivals
+            .map(|received| received.cast_unsigned() >= cutoff)
+            .collect();
+
+        let mut columns = Vec::new();
+        for _ in 0..width {
+            let start = reader.0;
+            dictionary.read(&mut reader)?;
+            let encoded_name = start.strip_suffix(reader.0)?;
+            columns.push((encoded_name, reader.bytes()?));
+        }
+
+        let at = select(&at, &mask);
+        if at.len() == count {
+            out.extend_from_slice(original.strip_suffix(reader.0)?);
+        } else if !at.is_empty() {
+            out.put_size(at.len());
+            out.put_size(width);
+            put_integers(&mut out, &at);
+            put_integers(&mut out, &select(&delays, &mask));
+            for (encoded_name, column) in columns {
+                let values = select(&read_values(&mut Reader(column), count)?, &mask);
+                let mut column = Vec::new();
+                put_numbers(&mut column, values.iter().copied().map(Number::from_f64));
+                out.extend_from_slice(encoded_name);
+                out.put_bytes(&column);
+            }
+        }
+    }
+    Some(out)
+}
+
+fn select<T: Copy>(items: &[T], mask: &[bool]) -> Vec<T> {
+    let pairs = items.iter().zip(mask);
+    pairs
+        .filter_map(|(item, is_kept)| is_kept.then_some(*item))
+        .collect()
+}
+
 /// Like [`read`], for reports that have not been flushed to a chunk.
 pub(crate) fn read_records(
     records: &[u8],

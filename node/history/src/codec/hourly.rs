@@ -116,3 +116,33 @@ pub(crate) fn read(
     }
     Some(())
 }
+
+/// Encodes a row again, without the hours whose first sample arrived before `cutoff`. The result is
+/// empty if none remains.
+pub(crate) fn erase(bytes: &[u8], dictionary: &mut Dictionary, cutoff: u64) -> Option<Vec<u8>> {
+    let mut day = Day::default();
+    let mut has_erased = false;
+    let visit = |metric: &str, hours: &[Hour]| {
+        for hour in hours {
+            if hour.first_received < cutoff {
+                has_erased = true;
+                continue;
+            }
+            let summaries = day.metrics.entry(metric.to_owned()).or_default();
+            let mut places = summaries.iter_mut().zip(&mut day.first_received);
+            if let Some((summary, first)) =
+                places.nth(usize::try_from(hour.number).unwrap_or(HOURS))
+            {
+                *summary = hour.summary;
+                *first = Some(hour.first_received);
+            }
+        }
+    };
+    read(bytes, dictionary, |_| true, visit)?;
+
+    Some(match (has_erased, day.metrics.is_empty()) {
+        (false, _) => bytes.to_vec(),
+        (true, true) => Vec::new(),
+        (true, false) => day.encode(dictionary),
+    })
+}

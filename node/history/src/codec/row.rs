@@ -41,7 +41,7 @@ impl<'a> Row<'a> {
 }
 
 /// The names of metrics in one file, numbered from 1.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Dictionary {
     names: Vec<Arc<str>>,
     numbers: HashMap<Arc<str>, usize>,

@@ -2,6 +2,7 @@
 //! are mocked.
 
 mod copies;
+mod erasure;
 mod faults;
 mod inherited;
 mod presence;
@@ -16,8 +17,12 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use tempfile::TempDir;
-use umbel_core::{streams::Readings, time::Timestamp};
+use umbel_core::{
+    streams::{ErasureLog, Readings},
+    time::Timestamp,
+};
 
 use crate::{
     Config, Environment, History, Query, QueryResult, Target, TimeRange,
@@ -30,6 +35,7 @@ const START: u64 = 20_792 * DAY;
 struct MockEnvironment {
     now: AtomicU64,
     free: AtomicU64,
+    erasures: Arc<RwLock<ErasureLog>>,
 }
 
 impl Environment for MockEnvironment {
@@ -39,6 +45,10 @@ impl Environment for MockEnvironment {
 
     fn free_bytes(&self) -> u64 {
         self.free.load(Ordering::Relaxed)
+    }
+
+    fn erasures(&self) -> Arc<RwLock<ErasureLog>> {
+        Arc::clone(&self.erasures)
     }
 }
 
@@ -74,6 +84,7 @@ impl Fixture {
         let machine = Arc::new(MockEnvironment {
             now: START.into(),
             free: u64::MAX.into(),
+            erasures: Arc::default(),
         });
         Self {
             history: History::start(config.clone(), Arc::clone(&machine) as _).unwrap(),

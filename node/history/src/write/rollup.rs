@@ -7,8 +7,12 @@
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::Range,
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::RwLock;
+use umbel_core::streams::ErasureLog;
 
 use crate::{
     codec::{
@@ -40,14 +44,16 @@ pub(super) struct Rollup {
     /// The days that get hourly values.
     days: Range<u64>,
     next_share: u64,
+    erasures: Arc<RwLock<ErasureLog>>,
 }
 
 impl Rollup {
-    pub(super) fn new(source: Period, first_day: u64) -> Self {
+    pub(super) fn new(source: Period, first_day: u64, erasures: Arc<RwLock<ErasureLog>>) -> Self {
         Self {
             days: first_day..source.end_day + DAYS_AHEAD_MAX,
             source,
             next_share: 0,
+            erasures,
         }
     }
 
@@ -142,7 +148,8 @@ impl Rollup {
         let mut devices = BTreeMap::<String, Totals>::new();
         self.chunks(source, samples, KeyRange::single(key), |row| {
             let totals = devices.entry(row.device.to_owned()).or_default();
-            let add = |column: Column<'_>| totals.add(column, &self.days);
+            let cutoff = self.erasures.read().cutoff(row.device).millis();
+            let add = |column: Column<'_>| totals.add(column, &self.days, cutoff);
             chunk::read(row.body, &source.dictionary, |_| true, add);
         })?;
         for (device, _) in devices.iter().filter(|(_, totals)| totals.is_cut) {
@@ -164,8 +171,12 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, column: Column<'_>, days: &Range<u64>) {
-        let mut samples = column.samples().peekable();
+    fn add(&mut self, column: Column<'_>, days: &Range<u64>, cutoff: u64) {
+        // An erased sample would hide the later samples of its hour.
+        let samples = column
+            .samples()
+            .filter(|(_, received, _)| *received >= cutoff);
+        let mut samples = samples.peekable();
         while let Some((at, mut first_received, value)) = samples.next() {
             let mut summary = Summary::from_sample(value);
             let is_same_hour = |next: &(u64, u64, f64)| next.0 / HOUR == at / HOUR;

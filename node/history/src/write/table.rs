@@ -50,7 +50,7 @@ impl TableWriter {
             table,
         };
         for number in writer.journal.numbers() {
-            let Table { folder, head } = writer.table.as_ref();
+            let Table { folder, head, .. } = writer.table.as_ref();
             journal::replay(folder, number, |batch| {
                 head.write().apply(batch, number, now)
             });
@@ -105,15 +105,16 @@ impl TableWriter {
         if slots.is_empty() {
             return Ok(());
         }
-        let Table { folder, head } = self.table.as_ref();
+        let Table { folder, head, .. } = self.table.as_ref();
         let path = folder.period(now / DAY).path;
+        let _guard = self.table.flush_lock.lock();
         let write = || {
             let mut partition = Partition::write(folder, &path)?;
-            // Only this thread writes to the head, so the read lock does not block readers.
+            // Only this thread adds records, so the read lock rarely blocks another thread.
             let head = head.read();
             for (number, slot) in head.slots.iter().enumerate() {
                 if slots.contains(&number) {
-                    write_slot(&mut partition, folder.part, slot, journal, now / WINDOW)?;
+                    write_slot(&mut partition, &self.table, slot, journal, now / WINDOW)?;
                     partition.set_flushed(number, journal)?;
                 }
             }
@@ -162,11 +163,12 @@ fn read_flush_positions(table: &Table) -> Result<[u64; SLOTS], FileError> {
 
 fn write_slot(
     partition: &mut Partition,
-    part: Part,
+    table: &Table,
     slot: &Slot,
     journal: u64,
     window: u64,
 ) -> Result<(), FileError> {
+    let part = table.folder.part;
     let buffers = slot.buffers.iter();
     let mut buffers: Vec<_> = buffers
         .map(|(device, buffer)| (Key::for_device(device), device, buffer))
@@ -174,7 +176,9 @@ fn write_slot(
     buffers.sort_unstable_by_key(|(key, ..)| *key);
     for (key, device, buffer) in buffers {
         let mut records = Vec::with_capacity(32);
-        records.extend(Record::decode_all(&buffer.records));
+        let cutoff = table.erasures.read().cutoff(device).millis();
+        records
+            .extend(Record::decode_all(&buffer.records).filter(|record| record.received >= cutoff));
         let (mut records, most) = match part {
             Part::Samples => (chunk::sort_and_dedup(records), RECORDS_MAX),
             Part::Changes | Part::Events | Part::Hourly => (records, EVENTS_MAX),
@@ -186,7 +190,7 @@ fn write_slot(
             let body = if part == Part::Samples {
                 chunk::encode(records, &buffer.layouts, &mut partition.dictionary)
             } else {
-                concat_records(records)
+                Record::encode_all(records)
             };
             let row = Row {
                 device,
@@ -197,13 +201,4 @@ fn write_slot(
         }
     }
     Ok(())
-}
-
-fn concat_records(records: &[Record<'_>]) -> Vec<u8> {
-    let (mut out, mut previous) = (Vec::new(), 0);
-    for record in records {
-        record.put(&mut out, previous);
-        previous = record.received;
-    }
-    out
 }

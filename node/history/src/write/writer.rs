@@ -174,7 +174,8 @@ impl Writer {
             let mut periods = shared.folder(Part::Samples).periods()?.into_iter();
             let next = periods.find(|period| period.end_day <= today && waits(period));
             let first_day = retention::first_day(config.keep_hourly, now);
-            self.rollup = next.map(|period| Rollup::new(period, first_day));
+            self.rollup =
+                next.map(|period| Rollup::new(period, first_day, Arc::clone(&shared.erasures)));
         }
         Ok(())
     }
@@ -187,8 +188,15 @@ impl Writer {
         let Some(rollup) = &mut self.rollup else {
             return;
         };
+        let Some(guard) = self.shared.rollup_lock.try_lock() else {
+            self.is_rollup_paused = true;
+            return;
+        };
         let folder = |part| self.shared.folder(part);
-        match rollup.step(folder(Part::Samples), folder(Part::Hourly)) {
+        let stepped = rollup.step(folder(Part::Samples), folder(Part::Hourly));
+        drop(guard);
+
+        match stepped {
             // The disk is nearly full, so check the free space after every step.
             Ok(false) if self.room == SpaceState::DiskFull => self.maintain(now),
             Ok(false) => {},

@@ -1,0 +1,304 @@
+//! Removes erased records from the disk.
+//!
+//! Queries, flushes and rollups already skip these records. A purge therefore only retires the
+//! journals, and rewrites the files that still have some. It blocks the caller's thread, not the
+//! writer's. Its progress is not stored: after a start, a store checks the whole erasure log.
+
+use std::{
+    fs, io,
+    path::Path,
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
+};
+
+use umbel_core::streams::Erasure;
+
+use crate::{
+    FilePath, History, Inherited,
+    codec::{
+        batch::Record,
+        chunk, hourly,
+        row::{Dictionary, Row},
+    },
+    error::FileError,
+    files::{JOURNAL_SUFFIX, Part, Period},
+    key::{DAY, Key, KeyRange, SLOTS, WINDOW, WINDOWS_PER_DAY},
+    partition::Partition,
+    store::{Shared, Table},
+};
+
+/// Rewriting today's file blocks the writer. A larger file waits until its day is over.
+const OPEN_FILE_BYTES_MAX: u64 = if cfg!(test) { 256 << 10 } else { 32 << 20 };
+/// A rewrite checks for cancellation after each range of row IDs with this many bits.
+const STEP_BITS: u32 = 53;
+const DAYS_PER_MONTH_MAX: u64 = 31;
+
+/// Inclusive positions in the erasure log.
+#[derive(Debug, Default)]
+pub(crate) struct PurgeProgress {
+    journals: AtomicU64,
+    files: AtomicU64,
+}
+
+impl History {
+    /// Returns the position in the erasure log up to which no file has erased records.
+    pub fn purged(&self) -> u64 {
+        let own = self.shared.purge.files.load(SeqCst);
+        self.restored.iter().map(Self::purged).fold(own, u64::min)
+    }
+
+    /// Advances [`Self::purged`] as far as possible. A file that fails does not stop the others.
+    pub fn purge(&self, is_cancelled: &dyn Fn() -> bool) -> io::Result<()> {
+        let mut outcome = self.purge_own(is_cancelled);
+        for store in &self.restored {
+            outcome = outcome.and(store.purge(is_cancelled));
+        }
+        outcome
+    }
+
+    fn purge_own(&self, is_cancelled: &dyn Fn() -> bool) -> io::Result<()> {
+        let shared = self.shared.as_ref();
+        let _guard = shared.rollup_lock.lock();
+        let mut position = shared.erasures.read().progress().recorded;
+        let purge = Purge::new(shared, shared.purge.files.load(SeqCst), is_cancelled);
+        if purge.erasures.is_empty() {
+            shared.purge.files.fetch_max(position, SeqCst);
+            return Ok(());
+        }
+
+        if shared.purge.journals.load(SeqCst) < position {
+            for table in [&shared.samples, &shared.changes, &shared.events] {
+                self.retire_journals(table)?;
+            }
+            shared.purge.journals.store(position, SeqCst);
+        }
+
+        let mut outcome = Ok(());
+        for part in Part::ALL {
+            for period in shared.folder(part).periods()? {
+                match purge.purge_file(part, &period) {
+                    Ok(reached) => position = position.min(reached),
+                    // Retention has deleted the file.
+                    Err(_) if !period.path.exists() => {},
+                    Err(error) => outcome = Err(describe(&period.path, &error)),
+                }
+            }
+        }
+        outcome?;
+        shared.purge.files.fetch_max(position, SeqCst);
+        Ok(())
+    }
+
+    /// Flushes one slot at a time, so that the writer acknowledges reports in between.
+    fn retire_journals(&self, table: &Table) -> io::Result<()> {
+        self.settle();
+        let mut old = table.folder.names()?;
+        old.retain(|name| name.ends_with(JOURNAL_SUFFIX));
+
+        // Until the first flush rotates the journal, a slot that was empty can get records in it.
+        for number in (0..SLOTS).chain(0..SLOTS) {
+            let mut head = table.head.write();
+            let slot = head.slots.get_mut(number).filter(|slot| {
+                slot.first_journal
+                    .is_some_and(|first| old.contains(&format!("{first}{JOURNAL_SUFFIX}")))
+            });
+            if let Some(slot) = slot {
+                slot.due = Some(0);
+                drop(head);
+                self.settle();
+            }
+        }
+
+        self.settle();
+        if table.folder.names()?.iter().any(|name| old.contains(name)) {
+            let folder = table.folder.path.display();
+            return Err(io::Error::other(format!(
+                "cannot flush the journals in {folder}"
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Inherited {
+    /// Applies the erasures after position `after` to the copy of a file in the directory `root`.
+    /// Returns whether the copy has changed.
+    pub fn purge_copy(&self, root: &Path, file: &FilePath, after: u64) -> io::Result<bool> {
+        let shared = Shared::new(self.config().clone(), self.environment());
+        let purge = Purge::new(&shared, after, &|| false);
+        let path = file.resolve(root);
+        let changed = purge.first_stored(file.part, &path).and_then(|first| {
+            if first.is_some() {
+                purge.rewrite(file.part, &path)?;
+                Partition::checkpoint(&path)?;
+            }
+            Ok(first.is_some())
+        });
+        changed.map_err(io::Error::other)
+    }
+}
+
+struct Purge<'a> {
+    shared: &'a Shared,
+    /// In log order.
+    erasures: Vec<Erasure>,
+    is_cancelled: &'a dyn Fn() -> bool,
+}
+
+impl<'a> Purge<'a> {
+    fn new(shared: &'a Shared, after: u64, is_cancelled: &'a dyn Fn() -> bool) -> Self {
+        let erasures = shared.erasures.read().after(after).cloned().collect();
+        Self {
+            shared,
+            erasures,
+            is_cancelled,
+        }
+    }
+
+    /// Returns the position in the erasure log up to which the file has no erased records.
+    fn purge_file(&self, part: Part, period: &Period) -> Result<u64, FileError> {
+        let progress = self.shared.erasures.read().progress();
+        if period.is_set_aside && progress.purged >= progress.recorded {
+            // The file was damaged after its last purge.
+            return Ok(progress.purged);
+        }
+        let first = self.first_stored(part, &period.path)?;
+
+        // A flush that began before midnight still writes to yesterday's file.
+        let is_open = self.shared.environment.now().millis() < period.end_day * DAY + WINDOW;
+        let table = self.shared.table(part).filter(|_| is_open);
+        let _guard = table.map(|table| table.flush_lock.lock());
+        let mut position = u64::MAX;
+        if let Some(first) = first {
+            if table.is_some() && fs::metadata(&period.path)?.len() > OPEN_FILE_BYTES_MAX {
+                position = first - 1;
+            } else {
+                self.rewrite(part, &period.path)?;
+            }
+        }
+
+        // Unconditional, because a reader may have blocked the checkpoint of the previous purge.
+        let is_checkpointed = Partition::checkpoint(&period.path)?;
+        Ok(if is_checkpointed { position } else { 0 })
+    }
+
+    /// Returns the number of the first erasure that has records in the file.
+    fn first_stored(&self, part: Part, path: &Path) -> Result<Option<u64>, FileError> {
+        let file = open(path)?;
+        let mut dictionary = file.dictionary.clone();
+        for erasure in &self.erasures {
+            self.ensure_running()?;
+            let device = erasure.device.as_str();
+            let cutoff = |name: &str| {
+                if name == device {
+                    erasure.cutoff.millis()
+                } else {
+                    0
+                }
+            };
+
+            let mut is_stored = false;
+            for ids in row_ids(part, Key::for_device(device)) {
+                file.rows(ids, |_, row| {
+                    is_stored |=
+                        erase_row(part, row, &mut dictionary, cutoff).as_deref() != Some(row);
+                })?;
+            }
+            if is_stored {
+                return Ok(Some(erasure.number));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Rewrites a file in one transaction.
+    fn rewrite(&self, part: Part, path: &Path) -> Result<(), FileError> {
+        let Shared {
+            config,
+            environment,
+            ..
+        } = self.shared;
+        config.check_space(environment.as_ref(), fs::metadata(path)?.len())?;
+        let mut target = Partition::begin_rewrite(path)?;
+        let source = open(path)?;
+        let cutoff = |device: &str| self.shared.cutoff(device).millis();
+
+        for step in 0..=(i64::MAX >> STEP_BITS) {
+            self.ensure_running()?;
+            let first = step << STEP_BITS;
+            let mut written = Ok(());
+            source.rows((first, first | ((1 << STEP_BITS) - 1)), |id, row| {
+                if written.is_ok()
+                    && let Some(row) = erase_row(part, row, &mut target.dictionary, cutoff)
+                {
+                    written = target.put(id, &row);
+                }
+            })?;
+            written?;
+        }
+
+        drop(source);
+        target.commit_rewrite()
+    }
+
+    fn ensure_running(&self) -> io::Result<()> {
+        if (self.is_cancelled)() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        Ok(())
+    }
+}
+
+fn open(path: &Path) -> Result<Partition, FileError> {
+    Partition::read(path)?.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound).into())
+}
+
+/// Lists the inclusive ID ranges that can have rows of a key.
+fn row_ids(part: Part, key: Key) -> Vec<(i64, i64)> {
+    if part == Part::Hourly {
+        return (0..DAYS_PER_MONTH_MAX)
+            .map(|day| key.hourly_ids(day))
+            .collect();
+    }
+    let keys = KeyRange::single(key);
+    (0..WINDOWS_PER_DAY)
+        .map(|window| keys.chunk_ids(window))
+        .collect()
+}
+
+/// Returns the row without its erased records, or `None` if nothing remains.
+///
+/// A corrupt row can belong to any device. It becomes an empty row, which queries still report as
+/// damage.
+fn erase_row(
+    part: Part,
+    bytes: &[u8],
+    dictionary: &mut Dictionary,
+    cutoff: impl Fn(&str) -> u64,
+) -> Option<Vec<u8>> {
+    let Some(row) = Row::decode(bytes) else {
+        return Some(Vec::new());
+    };
+    let cutoff = cutoff(row.device);
+    if cutoff == 0 {
+        return Some(bytes.to_vec());
+    }
+
+    let body = match part {
+        Part::Samples => chunk::erase(row.body, dictionary, cutoff)?,
+        Part::Hourly => hourly::erase(row.body, dictionary, cutoff)?,
+        Part::Changes | Part::Events => {
+            let kept = Record::decode_all(row.body).filter(|record| record.received >= cutoff);
+            Record::encode_all(&kept.collect::<Vec<_>>())
+        },
+    };
+    (!body.is_empty()).then(|| Row { body: &body, ..row }.encode())
+}
+
+fn describe(path: &Path, error: &FileError) -> io::Error {
+    let advice = if error.is_corruption() {
+        ": repair or delete the file"
+    } else {
+        ""
+    };
+    io::Error::other(format!("{}: {error}{advice}", path.display()))
+}
