@@ -14,7 +14,7 @@ use umbel_actors::{
     tasks::{Next, TaskError, TaskResult},
 };
 use umbel_core::{cluster::ClusterMap, ids::NodeId};
-use umbel_history::{Inherited, Query, QueryResult, Snapshot, Stage};
+use umbel_history::{History, Inherited, Query, QueryResult, Snapshot, Stage};
 
 use super::{LocalHistory, archive::query::QueryArchive};
 use crate::cluster::{
@@ -70,6 +70,29 @@ impl ClusterService {
     /// Converts an origin to the form that [`Inherited`] takes.
     pub(crate) fn store_of(&self, origin: NodeId) -> Option<u64> {
         (origin != self.0.nodes.me()).then_some(origin.0)
+    }
+
+    /// Returns the node that holds the history of `origin`. The first active node with the `shards`
+    /// role maintains the archives of lost histories.
+    pub(super) fn history_maintainer(&self, origin: NodeId) -> Option<NodeId> {
+        let map = self.0.control_plane.map();
+        let mut members = map.members();
+        let first = members.find(|(_, node)| node.is_active() && node.profile.roles.shards);
+        let first = first.map(|(id, _)| id);
+        map.history_holder(origin).or(first)
+    }
+
+    /// Returns the store with the history of `origin`, if this node holds it.
+    pub(super) async fn held_store(&self, origin: NodeId) -> Result<Option<Arc<History>>, String> {
+        let history = &self.0.history;
+        let holder = self.0.control_plane.map().history_holder(origin);
+        if holder != Some(self.0.nodes.me()) || history.inherited.is_none() {
+            return Ok(None);
+        }
+        match self.store_of(origin) {
+            Some(origin) => history.with_inherited(move |all| all.open(origin)).await,
+            None => Ok(history.store.clone()),
+        }
     }
 
     /// Queries the histories of removed nodes. Returns each holder, sorted by ID, with its result if

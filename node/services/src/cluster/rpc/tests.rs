@@ -667,7 +667,7 @@ fn the_erasure_requests_keep_their_encoding() {
 
     let erasure = umbel_core::streams::Erasure {
         number: 4,
-        device: DeviceId::parse("a").unwrap(),
+        device: umbel_core::ids::DeviceId::parse("a").unwrap(),
         cutoff: Timestamp::from_millis(5),
     };
     assert_encoding(

@@ -27,6 +27,9 @@ pub struct Index {
     pub files: BTreeMap<String, ArchivedFile>,
     /// The keys of segments that remain to be deleted.
     pub(super) garbage: Vec<String>,
+    /// The position in the erasure log up to which no file has erased records. Since 0.4.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) purged: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +41,12 @@ pub struct ArchivedFile {
 }
 
 impl ArchivedFile {
+    /// Lists the keys in the other slot, which an interrupted upload may have written.
+    pub(super) fn spare_keys(&self, path: &str) -> Vec<String> {
+        let slot = self.slot ^ 1;
+        Self { slot, ..*self }.segment_keys(path)
+    }
+
     pub(super) fn segment_keys(&self, path: &str) -> Vec<String> {
         let numbers = 0..self.bytes.div_ceil(SEGMENT_BYTES as u64);
         numbers

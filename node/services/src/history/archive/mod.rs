@@ -1,10 +1,12 @@
 //! Copies of closed history files in S3. A query reads them in place of a node that is down or lost.
 
 mod bucket;
+mod purge;
 pub(crate) mod query;
 mod upload;
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Write as _},
     path::Path,
@@ -24,6 +26,8 @@ pub(super) struct Archive {
     bucket: ArchiveBucket,
     stores: Arc<Inherited>,
     cache: Arc<Mutex<Cache>>,
+    /// The purged position in the erasure log, for each archive that this node writes.
+    purged: parking_lot::Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Archive {
@@ -32,8 +36,13 @@ impl Archive {
         Self {
             bucket: ArchiveBucket::new(bucket),
             cache: Arc::new(Mutex::new(cache)),
+            purged: parking_lot::Mutex::default(),
             stores,
         }
+    }
+
+    pub(super) fn purged(&self, origin: NodeId) -> u64 {
+        self.purged.lock().get(&origin).copied().unwrap_or(0)
     }
 }
 

@@ -53,13 +53,11 @@ impl Uploader {
             self.cluster.0.control_plane.map(),
             self.cluster.0.nodes.me(),
         );
-        let mut members = map.members();
-        let first = members.find(|(_, node)| node.is_active() && node.profile.roles.shards);
-        let (first, mut known) = (first.map(|(id, _)| id), std::mem::take(&mut self.indexes));
+        let mut known = std::mem::take(&mut self.indexes);
         let mut outcome = self.archive.expire_cache().await;
         for origin in map.nodes.keys().copied() {
             let holder = map.history_holder(origin);
-            if holder.or(first) == Some(me) && !self.cluster.is_leaving() {
+            if self.cluster.history_maintainer(origin) == Some(me) && !self.cluster.is_leaving() {
                 let synced = self
                     .sync(origin, holder.is_some(), known.remove(&origin))
                     .await;
@@ -95,20 +93,39 @@ impl Uploader {
         if !index.garbage.is_empty() {
             bucket.commit(&name, &mut index).await?;
         }
-        if has_files {
-            self.upload_changes(origin, &name, &mut index).await?;
+
+        // Read the position before the files. An archive without a store keeps this node's pace.
+        let store = self.cluster.held_store(origin).await.map_err(Error::msg)?;
+        let store = store.or_else(|| self.cluster.0.history.store.clone());
+        let purged = store.map_or(0, |store| store.purged());
+        let local = if has_files {
+            self.upload_changes(origin, &name, &mut index).await?
+        } else {
+            BTreeMap::new()
+        };
+
+        if index.purged.unwrap_or(0) < purged {
+            Box::pin(self.archive.purge(&name, &mut index, &local, purged)).await?;
         }
+        self.archive.purged.lock().insert(origin, purged);
         self.indexes.insert(origin, index);
         Ok(())
     }
 
-    async fn upload_changes(&self, origin: NodeId, name: &str, index: &mut Index) -> Result<()> {
+    /// Returns all closed files of the store.
+    async fn upload_changes(
+        &self,
+        origin: NodeId,
+        name: &str,
+        index: &mut Index,
+    ) -> Result<BTreeMap<String, ClosedFile>> {
         let history = &self.cluster.0.history;
         let store = self.cluster.store_of(origin);
         let closed = history
             .with_inherited(move |stores| stores.closed_files(store))
             .await;
-        let mut changed: BTreeMap<String, ClosedFile> = closed.map_err(Error::msg)?;
+        let closed = closed.map_err(Error::msg)?;
+        let mut changed = closed.clone();
         changed.retain(|path, file| index.files.get(path).is_none_or(|old| old.source != *file));
         let mut damaged = Vec::new();
         // In the order of paths, hourly rows are archived before their samples.
@@ -133,6 +150,6 @@ impl Uploader {
             "these files of node {origin} are damaged: {}",
             damaged.join(", ")
         );
-        Ok(())
+        Ok(closed)
     }
 }

@@ -1,0 +1,78 @@
+//! Removes erased records from an archive.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use anyhow::{Context as _, Result};
+use tokio::{fs, task::spawn_blocking};
+use umbel_history::{FilePath, archive::ClosedFile};
+
+use super::{
+    Archive,
+    bucket::{ArchivedFile, Index},
+};
+
+impl Archive {
+    /// Applies the erasures up to `position`. The files in `local` are already purged, so only the
+    /// others need a download: those of a lost node, and those that a node has evicted.
+    pub(super) async fn purge(
+        &self,
+        name: &str,
+        index: &mut Index,
+        local: &BTreeMap<String, ClosedFile>,
+        position: u64,
+    ) -> Result<()> {
+        let root = self.stores.config().folder.join("purge.tmp");
+        remove_folder(&root).await?;
+        for (key, file) in index.files.clone() {
+            if local.get(&key) != Some(&file.source) {
+                let purged = Box::pin(self.purge_file(name, index, &key, &file, &root)).await;
+                remove_folder(&root).await?;
+                purged.with_context(|| format!("cannot purge {name}/{key}"))?;
+            }
+        }
+
+        for (key, file) in &index.files {
+            index.garbage.extend(file.spare_keys(key));
+        }
+        index.purged = Some(position);
+        self.bucket.commit(name, index).await
+    }
+
+    async fn purge_file(
+        &self,
+        name: &str,
+        index: &mut Index,
+        key: &str,
+        file: &ArchivedFile,
+        root: &Path,
+    ) -> Result<()> {
+        self.stores.check_space(file.bytes)?;
+        let path = FilePath::parse(key)?;
+        let copy = path.resolve(root);
+        let create = {
+            let path = path.clone();
+            let root = root.to_owned();
+            move || path.create(&root)
+        };
+        let target = spawn_blocking(create).await??;
+        self.bucket.download(name, (key, file), target).await?;
+
+        let stores = Arc::clone(&self.stores);
+        let root = root.to_owned();
+        let after = index.purged.unwrap_or(0);
+        if spawn_blocking(move || stores.purge_copy(&root, &path, after)).await?? {
+            let purged = fs::File::open(copy).await?.into_std().await;
+            self.bucket
+                .upload((name, index), (key, file.source), purged)
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+async fn remove_folder(folder: &Path) -> Result<()> {
+    if fs::try_exists(folder).await? {
+        fs::remove_dir_all(folder).await?;
+    }
+    Ok(())
+}

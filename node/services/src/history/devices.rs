@@ -1,0 +1,93 @@
+//! The IDs that have values in history, registered or not.
+
+use std::collections::VecDeque;
+
+use umbel_core::{cluster::Release, ids::DeviceId, time::Timestamp};
+use umbel_history::{Query, QueryResult, TimeRange};
+
+use super::{Gaps, HistoryReader, too_large};
+use crate::{Services, error::ServiceError};
+
+/// Large, because the embedded store scans the whole time range for each page.
+const PAGE: u32 = 50_000;
+const HOUR: u64 = 3_600_000;
+
+/// Iterates over the IDs in name order. Yields none until every node runs release 0.4.
+pub struct StoredDevices {
+    /// The parts of the time range. A part that times out stays split for the next pages.
+    ranges: Vec<TimeRange>,
+    buffered: VecDeque<DeviceId>,
+    after: Option<String>,
+    is_at_end: bool,
+}
+
+impl StoredDevices {
+    pub fn new(services: &Services, range: TimeRange) -> Self {
+        Self {
+            ranges: vec![range],
+            buffered: VecDeque::new(),
+            after: None,
+            is_at_end: services.cluster.0.nodes.oldest_release() < Release::V0_4,
+        }
+    }
+
+    pub async fn next(
+        &mut self,
+        services: &Services,
+        gaps: &mut Gaps,
+    ) -> Result<Option<DeviceId>, ServiceError> {
+        while self.buffered.is_empty() && !self.is_at_end {
+            let mut reader = HistoryReader::new(services);
+            let names = Box::pin(self.read_page(&mut reader)).await?;
+            // Lost nodes depend on the retention of the values, so their query reports them.
+            gaps.missing_nodes.extend(reader.gaps.missing_nodes);
+            gaps.damaged_nodes.extend(reader.gaps.damaged_nodes);
+
+            self.is_at_end = names.len() < PAGE as usize;
+            self.after = names.last().cloned();
+            self.buffered = names
+                .iter()
+                .filter_map(|name| DeviceId::parse(name).ok())
+                .collect();
+        }
+        Ok(self.buffered.pop_front())
+    }
+
+    async fn read_page(
+        &mut self,
+        reader: &mut HistoryReader<'_>,
+    ) -> Result<Vec<String>, ServiceError> {
+        let mut all = QueryResult::default();
+        let mut unread = std::mem::take(&mut self.ranges);
+        while let Some(range) = unread.pop() {
+            let query = Query::Devices {
+                range,
+                after: self.after.clone(),
+                limit: PAGE,
+            };
+            if let Some(result) = reader.try_query(query.clone()).await? {
+                all.merge(result, &query);
+                self.ranges.push(range);
+            } else {
+                unread.extend(halves(range).ok_or_else(too_large)?);
+            }
+        }
+        Ok(all.into_devices())
+    }
+}
+
+/// Splits a range at a whole hour.
+fn halves(range: TimeRange) -> Option<[TimeRange; 2]> {
+    let middle = range.from.millis().midpoint(range.to.millis());
+    let middle = Timestamp::from_millis(middle - middle % HOUR);
+    (middle > range.from).then_some([
+        TimeRange {
+            to: middle,
+            ..range
+        },
+        TimeRange {
+            from: middle,
+            ..range
+        },
+    ])
+}

@@ -1,0 +1,152 @@
+//! Erasure in ClickHouse: a table of cutoffs hides the rows, and mutations delete them.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering::SeqCst, time::Duration};
+
+use anyhow::{Context as _, Result, ensure};
+use tokio::time::Instant;
+use umbel_history::clickhouse::{RowReader, Statement, erase, put_text};
+
+use super::{Erasures, task::end_of_pause};
+use crate::history::clickhouse::ClickHouse;
+
+/// A mutation rewrites whole parts, so one covers the erasures of this period.
+const MUTATION_INTERVAL: Duration = Duration::from_hours(6);
+/// A parameter has at most 128 KiB.
+const DEVICES_PER_MUTATION: usize = 500;
+const PAGE: u64 = 10_000;
+const MALFORMED: &str = "ClickHouse sent a malformed row";
+
+impl Erasures {
+    /// Copies all pending erasures to ClickHouse. Idempotent.
+    pub(crate) async fn publish(&self, clickhouse: &ClickHouse) -> Result<()> {
+        if self.is_supported() {
+            self.refresh().await?;
+        }
+        self.publish_copy(clickhouse).await
+    }
+
+    /// Like [`Self::publish`], for the erasures that this node already knows.
+    pub(super) async fn publish_copy(&self, clickhouse: &ClickHouse) -> Result<()> {
+        let mut rows = Vec::new();
+        let position = {
+            let log = self.log();
+            for erasure in log.after(self.published.load(SeqCst).max(log.progress().purged)) {
+                put_text(&mut rows, erasure.device.as_str());
+                rows.extend(erasure.cutoff.millis().to_le_bytes());
+            }
+            log.progress().recorded
+        };
+
+        if !rows.is_empty() {
+            clickhouse.insert(erase::RECORD, rows.into()).await?;
+        }
+        self.published.fetch_max(position, SeqCst);
+        Ok(())
+    }
+
+    /// Deletes the cutoffs of the erasures up to position `expired`.
+    pub(super) async fn unpublish(&self, clickhouse: &ClickHouse, expired: u64) -> Result<()> {
+        let before = {
+            let log = self.log();
+            let old = log.after(0).take_while(|erasure| erasure.number <= expired);
+            let end = old.map(|erasure| erasure.cutoff.millis() + 1).max();
+            let kept = log.after(expired).map(|erasure| erasure.cutoff.millis());
+            kept.fold(end.unwrap_or(0), u64::min)
+        };
+        let statement = Statement::new(erase::FORGET).number("before", before);
+        clickhouse.execute(&statement).await?;
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+pub(super) struct ClickHousePurge {
+    next_check: Option<Instant>,
+    next_mutation: Option<Instant>,
+}
+
+impl ClickHousePurge {
+    /// Starts mutations if they are due. Returns the position in the log up to which no replica has
+    /// erased rows, or 0 if that is unknown.
+    pub(super) async fn run(
+        &mut self,
+        erasures: &Erasures,
+        clickhouse: &ClickHouse,
+    ) -> Result<u64> {
+        let recorded = erasures.log().progress().recorded;
+        erasures.publish_copy(clickhouse).await?;
+        let began = Instant::now();
+        if Some(began) < self.next_check || is_mutating(clickhouse).await? {
+            return Ok(0);
+        }
+
+        let pending = read_pending(clickhouse).await?;
+        self.next_check = Some(end_of_pause(began, Duration::ZERO));
+        if !pending.is_empty() && Some(began) >= self.next_mutation {
+            start_mutations(clickhouse, &pending).await?;
+            self.next_mutation = Some(began + MUTATION_INTERVAL);
+        }
+
+        let log = erasures.log();
+        let mut unpurged = log.after(log.progress().purged);
+        let first = unpurged.find(|erasure| pending.contains_key(erasure.device.as_str()));
+        Ok(first.map_or(recorded, |erasure| recorded.min(erasure.number - 1)))
+    }
+}
+
+async fn is_mutating(clickhouse: &ClickHouse) -> Result<bool> {
+    let statement = Statement::new(erase::MUTATIONS);
+    let mut running = 0;
+    for response in clickhouse.execute_on_all(&statement).await? {
+        let mut row = RowReader::new(&response);
+        running += row.u64().context(MALFORMED)?;
+        // The reason can quote data, so it stays out of the log.
+        ensure!(
+            row.text().context(MALFORMED)?.is_empty(),
+            "a mutation fails in ClickHouse: see `latest_fail_reason` in `system.mutations`"
+        );
+    }
+    Ok(running > 0)
+}
+
+/// Returns the cutoff of each device that still has erased rows on some replica.
+async fn read_pending(clickhouse: &ClickHouse) -> Result<BTreeMap<String, u64>> {
+    let mut pending = BTreeMap::new();
+    let mut cursor = Some(String::new());
+    while let Some(after) = cursor {
+        let statement = Statement::new(erase::PENDING)
+            .text("after", &after)
+            .number("limit", PAGE);
+        let mut page_ends = Vec::new();
+        for response in clickhouse.execute_on_all(&statement).await? {
+            let mut rows = RowReader::new(&response);
+            let mut count = 0;
+            while !rows.is_empty() {
+                let device = rows.text().context(MALFORMED)?;
+                pending.insert(device.to_owned(), rows.u64().context(MALFORMED)?);
+                count += 1;
+                page_ends.extend((count == PAGE).then(|| device.to_owned()));
+            }
+        }
+        cursor = page_ends.into_iter().min();
+    }
+    Ok(pending)
+}
+
+async fn start_mutations(clickhouse: &ClickHouse, pending: &BTreeMap<String, u64>) -> Result<()> {
+    let devices: Vec<_> = pending.keys().map(String::as_str).collect();
+    let cutoffs: Vec<_> = pending.values().copied().collect();
+    let batches = devices
+        .chunks(DEVICES_PER_MUTATION)
+        .zip(cutoffs.chunks(DEVICES_PER_MUTATION));
+    for (devices, cutoffs) in batches {
+        for table in ["reports", "hourly", "timeline"] {
+            let statement = Statement::new(erase::PURGE)
+                .text("table", table)
+                .texts("devices", devices)
+                .numbers("cutoffs", cutoffs);
+            clickhouse.execute(&statement).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,44 @@
+//! Requests to nodes about erasures.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::{ids::NodeId, streams::Erasure};
+
+use crate::cluster::{ClusterService, rpc::NodeRpc};
+
+/// Adds a committed erasure to the node's copy of the log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AnnounceErasure(pub(crate) Erasure);
+
+impl NodeRpc for AnnounceErasure {
+    type Reply = bool;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        cluster.0.fleet.erasures().write().insert(self.0);
+        Ok(true)
+    }
+}
+
+/// Requests the position in the log up to which the history that `origin` recorded, and its
+/// archive, are purged.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct GetPurged {
+    pub(crate) origin: NodeId,
+}
+
+impl NodeRpc for GetPurged {
+    type Reply = u64;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let history = &cluster.0.history;
+        let is_responsible = cluster.history_maintainer(self.origin) == Some(cluster.0.nodes.me());
+        // A spool can hold erased reports.
+        if !is_responsible || history.clickhouse().is_some_and(|it| it.has_backlog()) {
+            return Ok(0);
+        }
+
+        let store = cluster.held_store(self.origin).await?;
+        let files = store.map_or(u64::MAX, |store| store.purged());
+        let archive = history.archive.as_ref();
+        Ok(archive.map_or(files, |archive| files.min(archive.purged(self.origin))))
+    }
+}

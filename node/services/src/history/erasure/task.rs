@@ -1,0 +1,183 @@
+//! The background task that purges erased data, and records the progress in the log.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use anyhow::{Error, Result, ensure};
+use futures_util::future::join_all;
+use tokio::{task::spawn_blocking, time::Instant};
+use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
+use umbel_core::ids::NodeId;
+
+use super::{Erasures, STEP_TIMEOUT, clickhouse::ClickHousePurge, rpc::GetPurged};
+
+const INTERVAL: Duration = Duration::from_secs(10);
+/// A purge rewrites and uploads whole files, so the pause after it collects further erasures.
+const PAUSE_MIN: Duration = Duration::from_mins(5);
+const PAUSE_MAX: Duration = Duration::from_hours(6);
+/// The ratio of a pause to the work before it.
+const PAUSE_FACTOR: u32 = 20;
+/// The manual promises this time. The task fails while an older erasure is pending.
+const DEADLINE: Duration = Duration::from_hours(48);
+const RETENTION: Duration = Duration::from_hours(30 * 24);
+/// Entries expire in batches, because each expiry is a mutation in ClickHouse.
+const EXPIRY_BATCH: Duration = Duration::from_hours(24);
+
+struct Purger {
+    erasures: Arc<Erasures>,
+    next_purge: Instant,
+    /// The result of the last purge. The task keeps failing during the pause, so that its alert fires.
+    outcome: Result<(), String>,
+    clickhouse: ClickHousePurge,
+}
+
+impl Erasures {
+    pub fn start(self: &Arc<Self>) -> TaskHandle {
+        let purger = Purger {
+            erasures: Arc::clone(self),
+            next_purge: Instant::now(),
+            outcome: Ok(()),
+            clickhouse: ClickHousePurge::default(),
+        };
+        let task = Task::new("history_erasure")
+            .every(INTERVAL)
+            .on(Arc::clone(&self.wake));
+        task.spawn(purger, |purger| Box::pin(purger.run()))
+    }
+}
+
+/// Returns the earliest time to repeat work that has just ended.
+pub(super) fn end_of_pause(began: Instant, pause_min: Duration) -> Instant {
+    Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(pause_min, PAUSE_MAX)
+}
+
+impl Purger {
+    async fn run(&mut self) -> TaskResult {
+        let erasures = Arc::clone(&self.erasures);
+        if !erasures.is_supported() {
+            return Ok(Next::Scheduled);
+        }
+        if let Err(error) = erasures.refresh().await {
+            // Other alerts report a shard without an owner.
+            let has_replica = erasures.fleet.local().load_local_erasures().is_ok();
+            tracing::debug!(%error, has_replica, "cannot read the erasure log from its owner");
+        }
+        if erasures.log().count() == 0 {
+            return Ok(Next::Scheduled);
+        }
+
+        if Instant::now() >= self.next_purge {
+            self.outcome = self.purge_stores().await;
+        }
+        let mut outcome = self.outcome.clone().map_err(Error::msg);
+        if erasures.fleet.local().owns_erasure_log() {
+            outcome = outcome.and(Box::pin(self.complete()).await);
+            outcome = outcome.and(Box::pin(self.expire()).await);
+        }
+        outcome.map_err(|error| {
+            TaskError::Failed(format!("cannot purge erased history: {error:#}"))
+        })?;
+        Ok(Next::Scheduled)
+    }
+
+    async fn purge_stores(&mut self) -> Result<(), String> {
+        let cluster = &self.erasures.cluster;
+        let map = cluster.0.control_plane.map();
+        let recorded = self.erasures.log().progress().recorded;
+        let began = Instant::now();
+        // Dropped with this future, so that a long purge does not delay a shutdown.
+        let running = Arc::new(());
+
+        let mut outcome = Ok(());
+        for origin in map.nodes.keys() {
+            let store = cluster.held_store(*origin).await?;
+            let Some(store) = store.filter(|store| store.purged() < recorded) else {
+                continue;
+            };
+            let running = Arc::downgrade(&running);
+            let purged = spawn_blocking(move || store.purge(&|| running.strong_count() == 0)).await;
+            outcome = outcome.and(purged.unwrap_or_else(|panic| Err(panic.into())));
+            self.next_purge = end_of_pause(began, PAUSE_MIN);
+        }
+        outcome.map_err(|error| error.to_string())
+    }
+
+    /// Marks the erasures that all nodes and ClickHouse have purged.
+    async fn complete(&mut self) -> Result<()> {
+        let erasures = self.erasures.as_ref();
+        let progress = erasures.log().progress();
+        if progress.purged >= progress.recorded {
+            return Ok(());
+        }
+
+        // The nodes come first, because their spools deliver to ClickHouse.
+        let mut purged = progress.recorded;
+        let mut unfinished = BTreeSet::new();
+        for (node, position) in collect_positions(erasures).await {
+            purged = purged.min(position);
+            unfinished.extend((position < progress.recorded).then(|| format!("node {node}")));
+        }
+        if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
+            let position = Box::pin(self.clickhouse.run(erasures, clickhouse)).await?;
+            purged = purged.min(position);
+            unfinished.extend((position < progress.recorded).then(|| "ClickHouse".to_owned()));
+        }
+        if purged > progress.purged {
+            return Ok(erasures.fleet.advance_erasures(purged, 0).await?);
+        }
+
+        let now = erasures.cluster.0.clock.shared();
+        let oldest = erasures
+            .log()
+            .after(progress.purged)
+            .next()
+            .map(|erasure| erasure.cutoff);
+        ensure!(
+            oldest.is_none_or(|cutoff| now.since(cutoff) < DEADLINE),
+            "an erasure is overdue, and waits for {}",
+            Vec::from_iter(unfinished).join(", ")
+        );
+        Ok(())
+    }
+
+    /// Deletes old entries, because they contain device IDs.
+    async fn expire(&self) -> Result<()> {
+        let erasures = self.erasures.as_ref();
+        let now = erasures.cluster.0.clock.shared();
+        let last_older_than = |age: Duration| {
+            let log = erasures.log();
+            let purged = log.progress().purged;
+            let old = log
+                .after(0)
+                .take_while(|one| one.number <= purged && now.since(one.cutoff) > age);
+            old.last().map(|erasure| erasure.number)
+        };
+        let expired =
+            last_older_than(RETENTION + EXPIRY_BATCH).and_then(|_| last_older_than(RETENTION));
+        let Some(expired) = expired else {
+            return Ok(());
+        };
+
+        if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
+            Box::pin(erasures.unpublish(clickhouse, expired)).await?;
+        }
+        Ok(erasures.fleet.advance_erasures(0, expired).await?)
+    }
+}
+
+/// Returns the purged position of each history with the node that maintains it. The position is 0
+/// if that node does not respond.
+async fn collect_positions(erasures: &Erasures) -> Vec<(NodeId, u64)> {
+    let cluster = &erasures.cluster;
+    let map = cluster.0.control_plane.map();
+    let mut calls = Vec::new();
+    for (&origin, node) in &map.nodes {
+        if node.profile.roles.shards {
+            let maintainer = cluster.history_maintainer(origin).unwrap_or(origin);
+            calls.push(async move {
+                let position = cluster.call(maintainer, GetPurged { origin }, STEP_TIMEOUT);
+                (maintainer, position.await.unwrap_or(0))
+            });
+        }
+    }
+    join_all(calls).await
+}
