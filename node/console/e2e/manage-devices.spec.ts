@@ -127,6 +127,7 @@ test('an added device connects with its download, and is disconnected, blocked a
   await button(page, 'Delete…').click();
   await dialog.getByLabel('Also revoke').check();
   await dialog.getByLabel('Also delete shadows').check();
+  await dialog.getByLabel('Also erase history').check();
   await confirm(page, 'Delete', 'gate:7');
   await expect(page).toHaveURL('/devices');
   await expect(shell(folder, 'sh mosquitto.sh')).rejects.toThrow();

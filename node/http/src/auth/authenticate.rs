@@ -41,7 +41,7 @@ pub(crate) struct AuthContext {
     /// Expiry time of the session.
     pub(crate) ends_at: Option<Timestamp>,
     /// Set for a remote caller on the plaintext listener, which may use only the open routes.
-    pub(super) is_far: bool,
+    pub(crate) is_far: bool,
     /// The device and its policy, for certificate authentication.
     pub(crate) device: Option<Caller>,
     /// The session secret, if it is due for rotation.

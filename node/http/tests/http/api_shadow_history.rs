@@ -311,3 +311,31 @@ async fn a_revert_that_a_configuration_would_overwrite_is_rejected() {
     .await;
     revert().await.assert_problem(409, "conflict");
 }
+
+#[tokio::test]
+async fn an_erasure_needs_release_0_4_and_clears_the_history_but_keeps_the_shadow() {
+    let api = oven().await;
+    let path = "/api/v1/devices/oven/history";
+    let status = format!("{path}/erasure");
+    api.node.cluster.nodes.set_oldest_release(Release::V0_3);
+    for path in [path, "/api/v1/devices/oven?history=true"] {
+        api.send("DELETE", path, &[], "")
+            .await
+            .assert_problem(409, "conflict");
+    }
+    assert_eq!(api.get("/api/v1/devices/oven").await.json()["id"], "oven");
+
+    api.node.cluster.nodes.set_oldest_release(Release::V0_4);
+    set(&api, "desired", json!({"a": 1})).await;
+    let partial = api
+        .send("DELETE", &format!("{path}?metric=t"), &[], "")
+        .await;
+    partial.assert_problem(400, "invalid-request");
+    api.get(&status).await.assert_problem(404, "not-found");
+
+    let erasure = api.send("DELETE", path, &[], "").await.json();
+    assert_eq!(erasure["purged"], false);
+    assert_eq!(api.get(&status).await.json(), erasure);
+    assert_eq!(history(&api).await, json!([]));
+    assert_eq!(api.get(SHADOW).await.json()["version"], 1);
+}

@@ -126,6 +126,7 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/devices/{id}/heartbeats",
             "/api/v1/devices/{id}/heartbeats/daily",
             "/api/v1/devices/{id}/history",
+            "/api/v1/devices/{id}/history/erasure",
             "/api/v1/devices/{id}/history/metrics",
             "/api/v1/devices/{id}/metrics",
             "/api/v1/devices/{id}/presence",

@@ -1,5 +1,5 @@
 /** The operations that a device's page and a selection of devices have in common. */
-import { api, ok, optional, type Schemas } from '../api';
+import { api, ok, optional, raw, type Schemas } from '../api';
 import type { Permission } from './permissions';
 import { patchDevice } from './registry';
 
@@ -73,6 +73,20 @@ export const UNBLOCK: Operation = {
   },
 };
 
+export const ERASE: Operation = {
+  label: 'Erase history',
+  done: 'Erased the history of',
+  permission: ['devices', 'delete'],
+  effect:
+    'Umbel erases the samples, the timeline, the latest values and the shadow history. This cannot be undone. ' +
+    'The device and its shadows remain. Sinks and backups keep their copies.',
+  isIrreversible: true,
+  async run(id) {
+    await raw('DELETE', `/api/v1/devices/${encodeURIComponent(id)}/history`);
+    return undefined;
+  },
+};
+
 export const DELETE: Operation = {
   label: 'Delete',
   done: 'Deleted',
@@ -85,14 +99,20 @@ export const DELETE: Operation = {
     { name: 'revoke', label: 'Also revoke recorded certificates', permission: ['certificates', 'write'] },
     { name: 'shadows', label: 'Also delete shadows', permission: ['shadows', 'delete'] },
     { name: 'retained', label: 'Also delete retained messages', permission: ['clients', 'write'] },
+    { name: 'history', label: 'Also erase history', permission: ['shadows', 'delete'] },
   ],
   async run(id, { options }) {
     // Revoking comes first, so that the device cannot reconnect in between. 404 means that it has no certificate.
     if (options.includes('revoke')) await optional(revoke(id, {}));
-    const query = { shadows: options.includes('shadows'), retained: options.includes('retained') };
+    const query = {
+      shadows: options.includes('shadows'),
+      retained: options.includes('retained'),
+      // Nodes before release 0.4 reject this parameter.
+      ...(options.includes('history') && { history: true }),
+    };
     await ok(api.DELETE('/api/v1/devices/{id}', { params: { path: { id }, query } }));
     return undefined;
   },
 };
 
-export const OPERATIONS = [EDIT, DISCONNECT, BLOCK, UNBLOCK, DELETE];
+export const OPERATIONS = [EDIT, DISCONNECT, BLOCK, UNBLOCK, ERASE, DELETE];

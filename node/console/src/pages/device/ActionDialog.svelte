@@ -3,7 +3,7 @@
   import type { Schemas } from '$lib/api';
   import Connect from '$lib/device/Connect.svelte';
   import OperationDialog from '$lib/device/OperationDialog.svelte';
-  import { DELETE, EDIT, type Operation } from '$lib/device/operations';
+  import { DELETE, EDIT, ERASE, type Operation } from '$lib/device/operations';
   import type { DevicePermissions } from '$lib/device/permissions';
   import { link, router } from '$lib/router.svelte';
   import { Dialog } from '$lib/ui';
@@ -28,6 +28,8 @@
 
   function ondone() {
     if (dialog === DELETE) router.go(link.devices(), { replace: true });
+    // Charts and the shadow history would keep showing the data that they have loaded.
+    else if (dialog === ERASE) location.reload();
     else onchange();
   }
 </script>

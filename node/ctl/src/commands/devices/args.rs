@@ -38,6 +38,14 @@ pub enum DeviceCommand {
     Edit(EditArgs),
     /// Delete devices by ID or by query. Their certificates stay valid: to reject a device, use `certificate revoke`.
     Delete(DeleteArgs),
+    /// Erase the history of a device. This covers its samples, timeline, latest values and shadow history, and cannot be undone.
+    EraseHistory {
+        /// Device ID. The device can be unregistered or deleted.
+        id: String,
+        /// Only show the state of the latest erasure.
+        #[arg(long)]
+        status: bool,
+    },
 }
 
 /// Device filter.
@@ -150,6 +158,7 @@ pub struct EditArgs {
 
 /// Arguments of `umbel ctl device delete`.
 #[derive(Clone, Debug, Default, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct DeleteArgs {
     /// Device IDs.
     #[arg(value_name = "ID", required_unless_present = "query", conflicts_with_all = ["query", "dry_run"])]
@@ -166,4 +175,7 @@ pub struct DeleteArgs {
     /// Also delete the retained messages.
     #[arg(long)]
     pub retained: bool,
+    /// Also erase the history, as `erase-history` does.
+    #[arg(long)]
+    pub history: bool,
 }

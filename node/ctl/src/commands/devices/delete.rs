@@ -128,8 +128,9 @@ async fn delete(
     mut retries: u32,
 ) -> Result<(), CommandError> {
     let mut query = vec![("shadows", args.shadows.to_string())];
-    // Release 0.2 rejects this parameter.
+    // Older releases reject these parameters.
     query.extend(args.retained.then(|| ("retained", "true".to_owned())));
+    query.extend(args.history.then(|| ("history", "true".to_owned())));
     loop {
         let reply = client
             .request(Method::DELETE, &path(id), &query, None, None)

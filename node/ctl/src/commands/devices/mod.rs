@@ -3,6 +3,7 @@
 pub(super) mod args;
 pub(super) mod counts;
 mod delete;
+mod erase;
 mod show;
 
 use serde_json::json;
@@ -49,6 +50,8 @@ pub(super) async fn run(
         DeviceCommand::Create(args) => create(client, args, style).await,
         DeviceCommand::Edit(args) => edit(client, args, style).await,
         DeviceCommand::Delete(args) => delete::run(client, &args, style).await,
+        DeviceCommand::EraseHistory { id, status: true } => erase::status(client, &id, style).await,
+        DeviceCommand::EraseHistory { id, status: false } => erase::run(client, &id, style).await,
     }
 }
 

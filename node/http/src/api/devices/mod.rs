@@ -39,6 +39,7 @@ use self::{
 };
 use super::{
     Context, body,
+    history::erasure,
     input::{DevicePath, IfMatchHeader, IfNoneMatchHeader, Parameters, PathParams},
     openapi::problems::{DeviceErrors, WriteErrors},
     routes::{Route, routes},
@@ -47,6 +48,7 @@ use super::{
 };
 use crate::{
     audit::Change,
+    auth::AuthContext,
     etag::{self, Preconditions},
     problem::{Kind, Problem},
 };
@@ -80,6 +82,9 @@ struct DeleteDeviceParams {
     /// Whether to also delete the retained messages that count against the device's quota.
     #[param(required = false, default = false)]
     retained: bool,
+    /// Whether to also erase the device's history, as `DELETE /api/v1/devices/{id}/history` does.
+    #[param(required = false, default = false)]
+    history: bool,
 }
 
 /// Get a device and its presence.
@@ -282,7 +287,7 @@ pub(super) async fn patch(
 ///
 /// Deletes its record, session and attributes, and disconnects it. The device can reconnect unless admission is limited to
 /// registered devices. As in AWS, its shadows are kept by default. `shadows=true` deletes them too, even if the device was
-/// deleted earlier. `retained=true` does the same for its retained messages.
+/// deleted earlier. `retained=true` does the same for its retained messages, and `history=true` for its history.
 #[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}",
@@ -301,6 +306,7 @@ pub(super) async fn patch(
 pub(super) async fn delete(
     State(context): State<Context>,
     Extension(caller): Extension<Principal>,
+    Extension(auth): Extension<AuthContext>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
     headers: HeaderMap,
@@ -326,24 +332,27 @@ pub(super) async fn delete(
             "`retained=true` needs permission to publish for this device (write `clients`)";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
+    if query.history {
+        erasure::authorize(&context, &auth, &id).await?;
+    }
+
+    let with_leftovers = with_shadows || with_retained || query.history;
     let conditions = Preconditions::read(&headers)?;
     for _ in 0..ATTEMPTS {
         let (revision, before) = match check_preconditions(&context, &id, &conditions).await {
-            // A deleted device may still have shadows or retained messages.
-            Err(problem) if problem.kind == Kind::NotFound && (with_shadows || with_retained) => {
-                Default::default()
-            },
+            // A deleted device may still have shadows, retained messages or history.
+            Err(problem) if problem.kind == Kind::NotFound && with_leftovers => Default::default(),
             checked => checked?,
         };
         match context.services.devices.delete(&id, revision).await {
             Ok(()) => {
-                let gone = delete_leftovers(&context, &id, (with_shadows, with_retained)).await;
+                let gone = delete_leftovers(&context, &id, &query).await;
                 let answer = gone.map(|_count| StatusCode::NO_CONTENT).into_response();
                 return Ok((Extension(Change::deleted(&before)), answer).into_response());
             },
-            Err(EditError::NotFound) if with_shadows || with_retained => {
-                let count = delete_leftovers(&context, &id, (with_shadows, with_retained)).await?;
-                return if count > 0 || with_retained {
+            Err(EditError::NotFound) if with_leftovers => {
+                let count = delete_leftovers(&context, &id, &query).await?;
+                return if count > 0 || with_retained || query.history {
                     Ok(StatusCode::NO_CONTENT.into_response())
                 } else {
                     Err(unknown(&id))
@@ -357,13 +366,13 @@ pub(super) async fn delete(
     Err(contention_problem().into())
 }
 
-/// Deletes the shadows and the retained messages of a device, as far as requested. Returns the number of shadows.
+/// Deletes the shadows, the retained messages and the history of a device, as far as requested. Returns the number of shadows.
 async fn delete_leftovers(
     context: &Context,
     id: &DeviceId,
-    (with_shadows, with_retained): (bool, bool),
+    query: &DeleteDeviceParams,
 ) -> Result<usize, Problem> {
-    if with_retained {
+    if query.retained {
         let cleared = context
             .services
             .broker
@@ -374,10 +383,21 @@ async fn delete_leftovers(
             Problem::new(Kind::OutcomeUnknown).with_detail(detail)
         })?;
     }
-    if with_shadows {
-        return shadows::delete_all(context, id).await;
+    let count = if query.shadows {
+        shadows::delete_all(context, id).await?
+    } else {
+        0
+    };
+
+    // The deletions above add entries to the history.
+    if query.history {
+        let erased = Box::pin(context.services.history.erasures.erase(id)).await;
+        erased.map_err(|_unavailable| {
+            let detail = "the device is deleted, but its history may remain: repeat the request when every shard has a leader";
+            Problem::new(Kind::OutcomeUnknown).with_detail(detail)
+        })?;
     }
-    Ok(0)
+    Ok(count)
 }
 
 /// Checks that the caller may give a device these attributes. They are `None` if invalid, which the registry reports.

@@ -1,6 +1,8 @@
 //! History endpoints: metrics, presence and timelines, for one device or a filtered set.
 
+pub(super) mod erasure;
 mod export;
+mod fleet;
 mod health;
 mod heartbeats;
 pub(super) mod input;
@@ -20,6 +22,8 @@ pub(super) fn routes() -> Vec<Route> {
         series::metrics_of_device,
         series::of_fleet,
         series::metrics_of_fleet,
+        erasure::erase,
+        erasure::status,
         export::download,
         timeline::list,
         presence::of_device,

@@ -6,13 +6,17 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_history::{Bucket, Query, QueryResult, Target, TimeRange};
-use umbel_services::{access::Scope, history::HistoryReader};
+use umbel_services::{
+    access::Scope,
+    history::{Gaps, HistoryReader},
+};
 
 use super::{
+    fleet::TargetPager,
     input::{self, Cursor, SAMPLES_MAX, StepParams, TimeRangeParams},
     model::{Metric, Metrics, Point, Series},
     steps::Run,
-    targets::{DevicePager, Subject, targets},
+    targets::{DevicePager, Subject, check_count, targets},
     time_range::{DAY, HOUR, SECOND},
 };
 use crate::{
@@ -22,6 +26,7 @@ use crate::{
         input::{DevicePath, Parameters},
         openapi::problems::{CommonErrors, DeviceErrors},
     },
+    limits::PAGE_MAX,
     problem::Problem,
 };
 
@@ -101,7 +106,7 @@ pub(super) async fn of_device(
 /// Get the history of a metric across devices.
 ///
 /// Aggregates all samples of the devices that currently match a filter, such as a site or a query. The default is the last 24
-/// hours in at most 500 steps.
+/// hours in at most 500 steps. An unregistered or deleted ID with values counts as a device without attributes.
 #[umbel_macros::route(
     get,
     path = "/api/v1/history",
@@ -122,12 +127,14 @@ pub(super) async fn of_fleet(
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::aggregate_step(&parameters, range)?;
     let (range, runs) = input::split_into_steps(&parameters, range, step)?;
-    let mut fleet = DevicePager::bounded(services, filter, &scope).await?;
+    let registry = DevicePager::bounded(services, filter, &scope).await?;
+    let mut fleet = TargetPager::new(services, registry, &scope, range);
     let (mut inquiry, mut all, mut count) =
         (HistoryReader::new(services), QueryResult::default(), 0);
-    while let Some(devices) = fleet.next(services, &scope).await? {
+    while let Some(devices) = fleet.next(services, &scope, &mut inquiry.gaps).await? {
         count += devices.len();
-        let (devices, metrics) = (targets(&devices, &scope), [metric.clone()]);
+        check_count(count as u64)?;
+        let metrics = [metric.clone()];
         add_runs(&mut inquiry, &mut all, (&devices, &metrics), &runs).await?;
     }
     let series = Series {
@@ -191,10 +198,19 @@ pub(super) async fn metrics_of_fleet(
     let services = &context.services;
     let filter = parse_device_filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
-    let devices = DevicePager::new(filter, None)
+
+    let first = DevicePager::new(filter.clone(), None)
         .next(services, &scope)
         .await?;
-    let devices = targets(&devices.unwrap_or_default(), &scope);
+    let mut devices = targets(&first.unwrap_or_default(), &scope);
+    // A large fleet fills the page without a scan for unregistered IDs.
+    if devices.len() < PAGE_MAX {
+        let registry = DevicePager::new(filter, None);
+        let mut fleet = TargetPager::new(services, registry, &scope, input::aligned(range, HOUR));
+        // The query of the metrics reports the same gaps.
+        let page = fleet.next(services, &scope, &mut Gaps::default()).await?;
+        devices = page.unwrap_or_default();
+    }
     Ok(Json(metrics(&context, devices, range).await?).into_response())
 }
 

@@ -109,15 +109,12 @@ impl DevicePager {
             .devices
             .count_devices(scope.narrow(filter.clone()), None)
             .await?;
-        let count = counted.tally.count;
-        if count > DEVICES_MAX {
-            let detail = format!(
-                "the query selects {count} devices, but the limit is {DEVICES_MAX}: \
-                 select fewer, or use /api/v1/history/export"
-            );
-            return Err(Problem::invalid("query:q", "too-many", detail));
-        }
+        check_count(counted.tally.count)?;
         Ok(Self::new(filter, None))
+    }
+
+    pub(super) const fn filter(&self) -> &Filter {
+        &self.filter
     }
 
     /// Returns the exclusive start of the next page, if there may be one.
@@ -157,4 +154,15 @@ pub(super) fn targets(devices: &[DeviceView], scope: &Scope) -> Vec<Target> {
         },
     });
     targets.collect()
+}
+
+pub(super) fn check_count(count: u64) -> Result<(), Problem> {
+    if count > DEVICES_MAX {
+        let detail = format!(
+            "the query selects at least {count} devices, but the limit is {DEVICES_MAX}: \
+             select fewer, or use /api/v1/history/export"
+        );
+        return Err(Problem::invalid("query:q", "too-many", detail));
+    }
+    Ok(())
 }

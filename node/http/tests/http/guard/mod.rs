@@ -396,6 +396,7 @@ async fn device_accesses_only_its_own_resources() {
         ("GET", "/api/v1/devices/door", &[], "", 403),
         ("GET", "/api/v1/devices/nowhere", &[], "", 403),
         ("DELETE", "/api/v1/devices/lamp", &[], "", 403),
+        ("DELETE", "/api/v1/devices/lamp/history", &[], "", 403),
         ("GET", "/api/v1/devices", &[], "", 403),
         ("GET", "/api/v1/events", &[], "", 403),
     ] {

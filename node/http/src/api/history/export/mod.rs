@@ -29,8 +29,9 @@ use umbel_services::{
 
 use self::format::Format;
 use super::{
+    fleet::TargetPager,
     input::{self, SAMPLES_MAX, StepParams, TimeRangeParams},
-    targets::{DevicePager, Subject, targets},
+    targets::{DevicePager, Subject},
     time_range::DAY,
 };
 use crate::{
@@ -97,7 +98,7 @@ pub(super) async fn download(
         Format::from_request(&parameters, &headers)?,
         input::metrics(&parameters)?,
     );
-    let runs = match step {
+    let runs: Vec<_> = match step {
         Some(step) if input::zone(&parameters)?.is_some() => {
             let (_, runs) = input::split_into_steps(&parameters, range, step)?;
             let runs = runs.into_iter();
@@ -110,6 +111,11 @@ pub(super) async fn download(
         Some(id) => Some(Subject::new(services.as_ref(), id, &scope, false).await?),
         None => None,
     };
+    let whole = TimeRange {
+        from: runs.first().map_or(range.from, |(first, _)| first.from),
+        to: runs.last().map_or(range.to, |(last, _)| last.to),
+    };
+    let fleet = TargetPager::new(&services, DevicePager::new(filter, None), &scope, whole);
     let mut export = Export {
         _permit: context.stream_slot(&principal)?,
         context,
@@ -118,7 +124,7 @@ pub(super) async fn download(
         format,
         metrics,
         runs,
-        fleet: subject.is_none().then(|| DevicePager::new(filter, None)),
+        fleet: subject.is_none().then_some(fleet),
         parts: Vec::new(),
         gaps: Gaps::default(),
     };
@@ -212,7 +218,7 @@ struct Export {
     /// The ranges with their steps. There are several if the zone's UTC offset changes.
     runs: Vec<(TimeRange, Option<u64>)>,
     /// Source of further devices.
-    fleet: Option<DevicePager>,
+    fleet: Option<TargetPager>,
     /// A stack: the next query is last.
     parts: Vec<PendingQuery>,
     gaps: Gaps,
@@ -239,9 +245,11 @@ impl Export {
         let services = Arc::clone(&self.context.services);
         if self.parts.is_empty()
             && let Some(fleet) = &mut self.fleet
-            && let Some(devices) = fleet.next(services.as_ref(), &self.scope).await?
+            && let Some(devices) = fleet
+                .next(services.as_ref(), &self.scope, &mut self.gaps)
+                .await?
         {
-            self.add(&targets(&devices, &self.scope));
+            self.add(&devices);
         }
         while let Some(part) = self.parts.pop() {
             let mut inquiry = HistoryReader::new(services.as_ref());

@@ -1,0 +1,124 @@
+//! Erasure of a device's history.
+
+use axum::{Extension, Json, extract::State, http::StatusCode};
+use serde::Serialize;
+use umbel_core::{
+    access::{Area, Verb},
+    ids::DeviceId,
+};
+use umbel_services::{access::Grantor, history::ErasureStatus, time::Moment};
+use utoipa::ToSchema;
+
+use super::targets::Subject;
+use crate::{
+    api::{
+        Context,
+        input::{DevicePath, PathParams},
+        openapi::problems::{DeviceErrors, WriteErrors},
+    },
+    auth::AuthContext,
+    problem::{Kind, Problem},
+};
+
+/// The erasure of a device's history.
+#[derive(Serialize, ToSchema)]
+pub(super) struct HistoryErasure {
+    /// The device ID.
+    device: String,
+    /// The data that arrived before this time is unreadable.
+    erased_before: Moment,
+    /// Whether the data is also removed from the history files of all nodes, from their archives and from ClickHouse.
+    purged: bool,
+}
+
+impl HistoryErasure {
+    fn new(id: DeviceId, status: ErasureStatus) -> Self {
+        Self {
+            device: id.into(),
+            erased_before: status.cutoff.into(),
+            purged: status.is_purged,
+        }
+    }
+}
+
+/// Erase the history of a device.
+///
+/// Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
+/// the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller also needs permission to delete
+/// the device's shadows. Sinks and backups keep their copies.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/devices/{id}/history",
+    permission = Device(Devices, Delete),
+    audit = ("device", "erase-history"),
+    operation_id = "eraseDeviceHistory",
+    tag = "history",
+    params(DevicePath),
+    responses((status = 202, description = "The data is unreadable, and its purge is pending", body = HistoryErasure), WriteErrors)
+)]
+pub(super) async fn erase(
+    State(context): State<Context>,
+    Extension(auth): Extension<AuthContext>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
+) -> Result<(StatusCode, Json<HistoryErasure>), Problem> {
+    authorize(&context, &auth, &id).await?;
+
+    let status = Box::pin(context.services.history.erasures.erase(&id)).await?;
+    Ok((StatusCode::ACCEPTED, Json(HistoryErasure::new(id, status))))
+}
+
+/// Get the state of the latest erasure of a device's history.
+///
+/// Umbel forgets a purged erasure after 30 days.
+#[umbel_macros::route(
+    get,
+    path = "/api/v1/devices/{id}/history/erasure",
+    permission = Device(Devices, Read),
+    operation_id = "getDeviceHistoryErasure",
+    tag = "history",
+    params(DevicePath),
+    responses((status = 200, description = "The erasure", body = HistoryErasure), DeviceErrors)
+)]
+pub(super) async fn status(
+    State(context): State<Context>,
+    subject: Subject,
+) -> Result<Json<HistoryErasure>, Problem> {
+    let status = context
+        .services
+        .history
+        .erasures
+        .status(&subject.id)
+        .await?;
+    let status = status
+        .filter(|status| status.cutoff >= subject.target.since)
+        .ok_or_else(|| {
+            let id = subject.id.as_str();
+            Problem::new(Kind::NotFound).with_detail(format!(
+                "the history of `{id}` was not erased in the last 30 days"
+            ))
+        })?;
+    Ok(Json(HistoryErasure::new(subject.id, status)))
+}
+
+/// Checks the conditions for an erasure, other than the permission to delete the device.
+pub(in crate::api) async fn authorize(
+    context: &Context,
+    auth: &AuthContext,
+    id: &DeviceId,
+) -> Result<(), Problem> {
+    let forbidden = |detail: &str| Err(Problem::new(Kind::Forbidden).with_detail(detail));
+    // Unlike an erasure, a deletion is open to other machines on a listener without TLS.
+    if auth.is_far {
+        return forbidden(
+            "this listener has no TLS: to erase history from another machine, use HTTPS",
+        );
+    }
+    let grantor = Grantor::new(&context.services, &auth.principal.rights);
+    if !grantor
+        .has_permission(id, Area::Shadows, Verb::Delete)
+        .await?
+    {
+        return forbidden("erasing history needs permission to delete this device's shadows");
+    }
+    Ok(context.services.history.erasures.ensure_available().await?)
+}
