@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use umbel_tests::{Cluster, ClusterOptions, Member, Outcome, S3Server, eventually};
 
 use super::removal::{ctl, history, put, report};
+use crate::operation::history_erasure::{contains, erase, wait_for_purge};
 
 const HOUR: i64 = 3_600;
 
@@ -185,6 +186,14 @@ fn the_history_of_a_lost_disk_is_read_from_an_s3_store() {
         (!is_archived(&store, id, "samples")).then_some(())
     });
     assert_eq!(eventually("the hourly value is served", count_hourly), 1);
+    erase_from_archive(node, &store, &device);
+}
+
+fn erase_from_archive(node: &Member, store: &S3Server, device: &str) {
+    assert!(contains(&store.bucket(), device));
+    erase(node, device);
+    wait_for_purge(node, device);
+    assert!(!contains(&store.bucket(), device));
 }
 
 #[test]
