@@ -50,27 +50,26 @@ pub fn encrypt_secrets(
         Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
     };
     // Later validation rejects a spec that is not an object.
-    let Ok(mut said) = members(spec) else {
+    let Ok(mut supplied) = members(spec) else {
         return Ok(change);
     };
-    let wanted = apply_merge_patch(base, &said);
+    let wanted = apply_merge_patch(base, &supplied);
     let stored = |member: &str| {
         let sealed = before.get(member)?.as_str()?;
         cipher.decrypt(&context(kind, name, member, &before), sealed)
     };
-    let destinations = kind.destination_fields();
-    let moved = destinations.iter().find(|member| {
+    let moved = kind.destination_fields().into_iter().find(|member| {
         if kind.secret_fields().contains(member) {
             let is_another = |plain| stored(member).as_deref() != Some(plain);
-            let goes = said.get(member) == Some(&Json::Null) && before.get(member).is_some();
-            goes || supplied_secret(&said, member).is_some_and(is_another)
+            let goes = supplied.get(member) == Some(&Json::Null) && before.get(member).is_some();
+            goes || supplied_secret(&supplied, member).is_some_and(is_another)
         } else {
             before.get(member) != wanted.get(member)
         }
     });
     for member in kind.secret_fields() {
-        let is_taken_away = said.get(member) == Some(&Json::Null);
-        let next = match (supplied_secret(&said, member), moved) {
+        let is_taken_away = supplied.get(member) == Some(&Json::Null);
+        let next = match (supplied_secret(&supplied, member), moved) {
             (Some(text), _) if !is_plaintext(text) => {
                 let detail = "must be the plaintext secret, not an encrypted one";
                 return Err(invalid(member, detail));
@@ -89,9 +88,9 @@ pub fn encrypt_secrets(
             },
             (None, _) => continue,
         };
-        said.insert(member, Json::Text(next.into()));
+        supplied.insert(member, Json::Text(next.into()));
     }
-    *spec = Json::Object(said).to_text();
+    *spec = Json::Object(supplied).to_text();
     Ok(change)
 }
 

@@ -42,8 +42,8 @@ pub fn limit_uses(catalog: &Catalog, kind: Kind, name: &Name, next: &Resource) -
             1,
         ));
     } else if kind == Kind::Group && Group::from_resource(next).query.is_some() {
-        let used = catalog.groups_with_query().count();
-        uses.push(limit("groups with a query", DYNAMIC_GROUPS_MAX, used, 1));
+        let count = catalog.groups_with_query().count();
+        uses.push(limit("groups with a query", DYNAMIC_GROUPS_MAX, count, 1));
     }
     uses
 }

@@ -47,6 +47,7 @@ impl fmt::Display for SourceId {
 /// The settings that all batches of one import share.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(clippy::struct_field_names, reason = "`dry_run` is the standard term")]
 pub struct Run {
     pub source: SourceId,
     pub dry_run: bool,

@@ -50,7 +50,8 @@ impl History {
     pub fn purge(&self, is_cancelled: &dyn Fn() -> bool) -> io::Result<()> {
         let mut outcome = self.purge_own(is_cancelled);
         for store in &self.restored {
-            outcome = outcome.and(store.purge(is_cancelled));
+            let purged = store.purge(is_cancelled);
+            outcome = outcome.and(purged);
         }
         outcome
     }

@@ -25,7 +25,7 @@ use crate::{
     connection::{Connection, InFlightRecord, Outcome, SendError},
     format::{CLOUD_EVENTS, cloud_event, plain, plain_content_type, test_event},
     host::Host,
-    record::{Record, RecordId},
+    record::RecordId,
 };
 
 /// Number of concurrent requests. The requests for one device are sequential.

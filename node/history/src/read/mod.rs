@@ -2,7 +2,7 @@
 //! writer only while they copy from the head.
 
 pub(crate) mod devices;
-mod events;
+pub(crate) mod events;
 mod samples;
 mod scan;
 pub(crate) mod series;

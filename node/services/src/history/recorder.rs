@@ -45,7 +45,7 @@ impl Recorder {
         if let Some(clickhouse) = self.active_clickhouse() {
             let sequence = self.next_sequence.fetch_add(1, Ordering::Relaxed);
             clickhouse.writer.append(None, |rows| {
-                rows.record_event(device, at, at, sequence, event)
+                rows.record_event(device, at, at, sequence, event);
             });
         } else {
             self.embedded.record_event(device, at, at, event);

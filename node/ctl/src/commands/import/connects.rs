@@ -164,7 +164,7 @@ impl Import {
         for key in &things {
             match self.state.get(DEVICE, &key.name).cloned() {
                 Some(Entry::Failed(Failure::Rejected(why))) => {
-                    self.problem(key, &format!("it cannot connect with {why}"))?
+                    self.problem(key, &format!("it cannot connect with {why}"))?;
                 },
                 Some(Entry::Failed(failure)) => {
                     self.warning(

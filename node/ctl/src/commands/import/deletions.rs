@@ -81,7 +81,7 @@ impl Import {
                     "the source still has it, but did not list it with a thing",
                 )?,
                 Ok(false) => {
-                    self.problem(&key, "the source has it, but did not list it: import again")?
+                    self.problem(&key, "the source has it, but did not list it: import again")?;
                 },
                 Err(failure) => self.problem(&deletion_of(&key), failure.detail())?,
             }

@@ -70,7 +70,7 @@ impl Import {
             match group {
                 Ok(group) => waiting.push(group),
                 Err(failure) => {
-                    self.record(Key::new(GROUP, name), failure.into(), Entry::Imported)?
+                    self.record(Key::new(GROUP, name), failure.into(), Entry::Imported)?;
                 },
             }
         }

@@ -95,7 +95,8 @@ impl Purger {
             };
             let running = Arc::downgrade(&running);
             let purged = spawn_blocking(move || store.purge(&|| running.strong_count() == 0)).await;
-            outcome = outcome.and(purged.unwrap_or_else(|panic| Err(panic.into())));
+            let purged = purged.unwrap_or_else(|panic| Err(panic.into()));
+            outcome = outcome.and(purged);
             self.next_purge = end_of_pause(began, PAUSE_MIN);
         }
         outcome.map_err(|error| error.to_string())

@@ -64,7 +64,7 @@ async fn write(clickhouse: &ClickHouse, rows: &Rows) -> bool {
     let (sender, receiver) = oneshot::channel();
     clickhouse.writer.append(
         Some(Box::new(move |result| {
-            sender.send(result).unwrap_or_default()
+            sender.send(result).unwrap_or_default();
         })),
         |queued| queued.extend(rows),
     );
