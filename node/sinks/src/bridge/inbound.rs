@@ -186,7 +186,6 @@ async fn run_connections(
     }
     first.has_siblings.store(links.len() > 1, Ordering::Relaxed);
 
-    queue.stats.set_receiving(Some(true));
     let unconfirmed = AtomicUsize::new(groups.iter().filter(|group| !group.is_empty()).count());
     let rejected = parking_lot::Mutex::default();
     let mut sessions = Vec::new();
@@ -318,7 +317,14 @@ impl Session<'_> {
                 self.queue.stats.failed(Direction::In, &why);
             }
         }
-        if self.unconfirmed.fetch_sub(1, Ordering::Relaxed) == 1 && rejected.is_empty() {
+
+        let is_last = self.unconfirmed.fetch_sub(1, Ordering::Relaxed) == 1;
+        if self.filters.iter().any(|filter| !rejected.contains(filter)) {
+            self.queue.stats.set_receiving(Some(true));
+        } else if is_last && self.queue.stats.is_receiving().is_none() {
+            self.queue.stats.set_receiving(Some(false));
+        }
+        if is_last && rejected.is_empty() {
             self.queue.stats.succeeded(Direction::In);
         }
     }

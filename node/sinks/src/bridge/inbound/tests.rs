@@ -127,7 +127,7 @@ async fn a_backlog_beyond_receive_maximum_arrives_once_over_one_connection() {
         () = send_backlog(listener, BACKLOG) => {},
     }
     assert_eq!(queue.stats.status().received, u64::from(BACKLOG));
-    assert_eq!(queue.stats.is_receiving(), Some(true));
+    assert_eq!(queue.stats.is_receiving(), None, "no SUBACK has arrived");
 }
 
 fn open_queue(
@@ -199,4 +199,29 @@ async fn the_session_of_a_removed_filter_is_drained() {
         () = broker => {},
     }
     assert_eq!(queue.stats.status().received, 1);
+}
+
+#[tokio::test]
+async fn a_bridge_is_receiving_only_if_the_broker_grants_a_filter() {
+    const PUBACK: u8 = 4;
+    for (code, is_receiving) in [(1, true), (0x87, false)] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let name: Name = "hub".parse().unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let queue = open_queue(&name, &listener, folder.path(), &["t"]);
+        let broker = async {
+            let mut socket = accept(&listener).await;
+            let (_, subscribe) = next_packet(&mut socket).await;
+            let mut packets = vec![0x90, 4, subscribe[0], subscribe[1], 0, code];
+            // The PUBACK of this message shows that the bridge has read the SUBACK.
+            packets.extend([0x32, 7, 0, 1, b't', 0, 1, 0, b'x']);
+            socket.write_all(&packets).await.unwrap();
+            while next_packet(&mut socket).await.0 != PUBACK {}
+        };
+        tokio::select! {
+            Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),
+            () = broker => {},
+        }
+        assert_eq!(queue.stats.is_receiving(), Some(is_receiving));
+    }
 }
