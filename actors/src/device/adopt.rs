@@ -116,7 +116,8 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
     if slot.set_heartbeat_timeout(longest)
         && let Some(longest) = longest
     {
-        shard.set_alarm(slot.id(), longest, Alarm::Silence);
+        let remaining = record.remaining_timeout(shard.common.clock.shared());
+        shard.set_alarm(slot.id(), remaining.unwrap_or(longest), Alarm::Silence);
     }
     let is_device = record.kind == Kind::Device;
     let device = is_device.then(|| slot.id().as_device()).flatten();

@@ -11,7 +11,7 @@ pub(crate) fn has_timed_out(shard: &Shard, slot: &Slot) -> bool {
     let Some(longest) = slot.heartbeat_timeout() else {
         return false;
     };
-    // If this owner saw no heartbeat, the full timeout has passed since the timer was set.
+    // If this owner saw no heartbeat, the timer has covered the rest of the timeout.
     let Some(heard) = slot.last_seen().max(shard.lapse.long_ended()) else {
         return true;
     };

@@ -15,6 +15,7 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use tokio::task::AbortHandle;
 use umbel_core::{
+    device::Relay,
     ids::{ClientId, DeviceId, SessionEpoch},
     message::Message,
     profiles::{Interpretation, Profile, Profiles, is_secondary_client},
@@ -47,7 +48,9 @@ pub type Committed = BoxFuture<'static, Result<(), Refused>>;
 /// A gateway's state for profiles.
 #[derive(Default)]
 pub(crate) struct Interpreter {
-    queues: JobQueues,
+    pub(crate) queues: JobQueues,
+    /// The last relayed message that each device's owner has applied.
+    relayed: RwLock<HashMap<DeviceId, (Relay, Tick)>>,
     /// Devices known to have a profile, with the connection epoch and the time of the check.
     marked: RwLock<HashMap<DeviceId, (Option<SessionEpoch>, Tick)>>,
     observer: OnceLock<Arc<dyn PresenceObserver>>,
@@ -133,7 +136,8 @@ impl FleetRouter {
             caller: crate::caller::author(),
             is_will: matches!(author, Author::Unverified),
         };
-        let affects_presence = job.is_heartbeat() || self.is_relayed(&job);
+        let affects_presence =
+            job.is_heartbeat() || self.is_relayed(&job) && !self.is_relay_cached(&job);
         if !job.meant.is_durable() && !affects_presence && self.is_assignment_cached(&job) {
             return None;
         }

@@ -1,7 +1,7 @@
 //! Presence that devices announce. It updates the device record and is stored in the shadow, so
 //! that each change is reported once.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use tokio::task::AbortHandle;
 use umbel_core::{
@@ -13,13 +13,19 @@ use umbel_core::{
     supervision::critical,
 };
 
-use super::apply::{Job, JobError, MessageSource};
+use super::{
+    ASSIGNMENT_CACHE_MAX,
+    apply::{Job, JobError, MessageSource},
+};
 use crate::{
     feed::{Delivery, FleetEventKind},
     model::Refused,
     relays::rpc::RecordRelayed,
     router::FleetRouter,
 };
+
+/// Further metrics from the same connection skip the owner for this long, so `last_seen` can lag.
+const RELAY_CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// A presence change that the shadow does not reflect yet.
 #[derive(Clone, Copy)]
@@ -73,12 +79,22 @@ fn relayed_message(job: &Job) -> Option<RelayedMessage> {
             ends_offline: !job.profile.announces_online(),
         },
     };
+
+    let relay = Relay::of(message);
+    let is_bridged = relay.as_ref().is_some_and(|relay| relay.epoch.is_none());
+    let status_device = job.profile.relay.status_device.clone();
+    let is_status_device = status_device.as_ref() == Some(&job.device);
     Some(RelayedMessage {
-        relay: Relay::of(message),
+        relay,
+        is_persistent: job.profile.relay.is_persistent,
+        status_device: status_device
+            .filter(|_| is_bridged && !is_status_device)
+            .map(ClientId::from),
         signal,
         timeout: job
             .profile
             .heartbeat
+            .filter(|_| !is_status_device)
             .map(|interval| interval * MISSED_HEARTBEATS),
         principal: message
             .publisher
@@ -94,6 +110,32 @@ impl FleetRouter {
         job.speaker == MessageSource::Other && self.0.supports::<RecordRelayed>()
     }
 
+    /// Whether the owner has just applied a message from the job's connection.
+    pub(super) fn is_relay_cached(&self, job: &Job) -> bool {
+        // In such a profile, any message can end an `offline`.
+        if job.profile.announces_presence() && !job.profile.announces_online() {
+            return false;
+        }
+        let sender = job.message.as_ref().and_then(Relay::of);
+        let now = self.0.fleet.common.clock.tick();
+        let cache = self.0.profiles.relayed.read();
+        cache.get(&job.device).is_some_and(|(relay, at)| {
+            sender.as_ref() == Some(relay) && now < *at + RELAY_CACHE_TTL
+        })
+    }
+
+    fn cache_relay(&self, job: &Job) {
+        let Some(relay) = job.message.as_ref().and_then(Relay::of) else {
+            return;
+        };
+        let now = self.0.fleet.common.clock.tick();
+        let mut cache = self.0.profiles.relayed.write();
+        if cache.len() >= ASSIGNMENT_CACHE_MAX {
+            cache.clear();
+        }
+        cache.insert(job.device.clone(), (relay, now));
+    }
+
     pub(super) async fn record_relayed(&self, job: &Job) -> Result<(), JobError> {
         let Some(message) = relayed_message(job) else {
             return Ok(());
@@ -102,6 +144,7 @@ impl FleetRouter {
         if !self.0.call(RecordRelayed { device, message }).await? {
             return Err(JobError::Rejected("an app uses this name".to_owned()));
         }
+        self.cache_relay(job);
 
         if job.is_heartbeat() {
             let stored = self.0.tap_heartbeat(&job.device, None).wait().await;

@@ -24,7 +24,7 @@ const JOB_OVERHEAD_BYTES: usize = 1 << 10;
 type ResultSender = oneshot::Sender<Result<(), Refused>>;
 
 #[derive(Default)]
-pub(super) struct JobQueues(Mutex<State>);
+pub(crate) struct JobQueues(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -45,6 +45,10 @@ fn weight(job: &Job) -> usize {
 }
 
 impl JobQueues {
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.0.lock().bytes >= BYTES_MAX / 2
+    }
+
     /// Queues a job and returns whether the device needs a new task. Returns the job as the error
     /// if the queue is full.
     fn push(&self, job: Job, done: ResultSender) -> Result<bool, Box<Job>> {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use umbel_core::{
     backoff::{Backoff, Jitter},
-    device::{Input, Relay, RelayStatus, RelayWatch},
+    device::{Input, Presence, Relay, RelayStatus, RelayWatch},
     ids::ClientId,
 };
 
@@ -26,6 +26,8 @@ const WATCHES_MAX: usize = 4096;
 const UPDATES_MAX: usize = 4096;
 /// Concurrent updates. Those of one shard share a log entry.
 const CONCURRENCY: usize = 128;
+/// Rounds per retry interval while a sweep has further pages.
+const PAGES_PER_INTERVAL: u32 = 10;
 
 pub(crate) fn spawn(router: Arc<Inner>) -> TaskHandle {
     let started = Arc::clone(&router.fleet.common.relays.started);
@@ -44,6 +46,23 @@ pub(crate) fn spawn(router: Arc<Inner>) -> TaskHandle {
         .spawn(checker, |checker| Box::pin(checker.run()))
 }
 
+fn status_device(watch: &RelayWatch) -> Option<Relay> {
+    Some(Relay {
+        client: watch.status_device.clone()?,
+        epoch: None,
+    })
+}
+
+fn combined_status(
+    watch: &RelayWatch,
+    statuses: &BTreeMap<Relay, RelayStatus>,
+) -> Option<RelayStatus> {
+    match (*statuses.get(&watch.relay)?, status_device(watch)) {
+        (RelayStatus::Up(None), Some(device)) => statuses.get(&device).copied(),
+        (status, _) => Some(status),
+    }
+}
+
 struct Checker {
     router: Arc<Inner>,
     cursor: Option<RelayWatch>,
@@ -51,6 +70,12 @@ struct Checker {
 
 impl Checker {
     async fn run(&mut self) -> TaskResult {
+        let interval = self.router.timing.retry_every;
+        // Each presence change queues a shadow update, which a full queue would drop.
+        if self.router.profiles.queues.is_half_full() {
+            return Ok(Next::After(interval));
+        }
+
         let index = &self.router.fleet.common.relays;
         let start = self.cursor.take();
         let watches = index.page(start.as_ref(), WATCHES_MAX);
@@ -62,7 +87,7 @@ impl Checker {
         let statuses = self.statuses(&watches).await?;
         let mut updates = Vec::new();
         for watch in &watches {
-            if let Some(&status) = statuses.get(&watch.relay)
+            if let Some(status) = combined_status(watch, &statuses)
                 && watch.transition(status).is_some()
             {
                 for device in index.devices(watch, UPDATES_MAX - updates.len()) {
@@ -77,7 +102,10 @@ impl Checker {
             self.cursor = start;
             return Ok(Next::After(Duration::ZERO));
         }
-        Ok(Next::After(self.router.timing.retry_every))
+        if self.cursor.is_some() {
+            return Ok(Next::After(interval / PAGES_PER_INTERVAL));
+        }
+        Ok(Next::After(interval))
     }
 
     /// Omits a relay whose shard has no owner, so its devices keep their presence.
@@ -86,18 +114,28 @@ impl Checker {
         watches: &[RelayWatch],
     ) -> Result<BTreeMap<Relay, RelayStatus>, Refused> {
         let mut relays = Vec::with_capacity(watches.len());
+        let mut awaited = Vec::new();
         for watch in watches {
-            relays.push((
-                shard_of(&self.router.fleet, &watch.relay),
-                watch.relay.clone(),
-            ));
+            let list = if watch.presence == Presence::Offline {
+                &mut awaited
+            } else {
+                &mut relays
+            };
+            for relay in std::iter::once(watch.relay.clone()).chain(status_device(watch)) {
+                list.push((shard_of(&self.router.fleet, &relay), relay));
+            }
         }
-        let mut shards: Vec<_> = relays.iter().map(|(shard, _)| *shard).collect();
+        let mut shards: Vec<_> = relays
+            .iter()
+            .chain(&awaited)
+            .map(|(shard, _)| *shard)
+            .collect();
         shards.sort_unstable();
         shards.dedup();
 
         let gathering = self.router.gather_from(shards, |shards| CheckRelays {
             relays: items_of(&relays, &shards),
+            awaited: items_of(&awaited, &shards),
         });
         let (replies, _missing) = gathering.await?;
         Ok(replies.into_iter().flatten().collect())

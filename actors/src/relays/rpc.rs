@@ -2,11 +2,15 @@
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    device::{self, Input, Presence, Relay, RelayStatus, RelayedMessage, Reply, Signal},
+    device::{
+        self, BRIDGE_PUBLISHER_PREFIX, Input, Presence, Relay, RelayStatus, RelayedMessage, Reply,
+        Signal,
+    },
     ids::{ClientId, DeviceId, NodeId, ShardId},
 };
 
 use crate::{
+    bookkeeping::incarnations::NO_INCARNATION,
     device::Work,
     fleet::{LocalFleet, unexpected},
     metrics::CommandKind,
@@ -19,9 +23,15 @@ pub const INBOUND_BRIDGE_SHARD: ShardId = ShardId(0);
 
 /// Returns the shard whose owner knows the status of a relay.
 pub(super) fn shard_of(fleet: &LocalFleet, relay: &Relay) -> ShardId {
-    relay
-        .epoch
-        .map_or(INBOUND_BRIDGE_SHARD, |_| fleet.shard(&relay.client).id)
+    if is_bridge(relay) {
+        INBOUND_BRIDGE_SHARD
+    } else {
+        fleet.shard(&relay.client).id
+    }
+}
+
+fn is_bridge(relay: &Relay) -> bool {
+    relay.epoch.is_none() && relay.client.as_str().starts_with(BRIDGE_PUBLISHER_PREFIX)
 }
 
 /// Applies a relayed message to its device's presence. Replies `false` if an app has the ID.
@@ -96,6 +106,8 @@ fn is_noop(fleet: &LocalFleet, client: &ClientId, input: &Input) -> Result<bool,
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckRelays {
     pub relays: Vec<Relay>,
+    /// Relays of offline devices. The reply omits disconnected clients, which saves reading their records.
+    pub awaited: Vec<Relay>,
 }
 
 impl Rpc for CheckRelays {
@@ -103,7 +115,11 @@ impl Rpc for CheckRelays {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let mut statuses = Vec::with_capacity(self.relays.len());
-        for relay in self.relays {
+        let mut relays = self.awaited;
+        relays.retain(|relay| may_be_up(fleet, relay));
+        relays.extend(self.relays);
+
+        for relay in relays {
             if let Some(status) = status_of(fleet, &relay) {
                 statuses.push((relay, status));
             }
@@ -113,25 +129,36 @@ impl Rpc for CheckRelays {
     }
 }
 
+fn may_be_up(fleet: &LocalFleet, relay: &Relay) -> bool {
+    let slot = fleet.shard(&relay.client).find(&relay.client);
+    relay.epoch.is_none() || slot.is_some_and(|slot| slot.incarnation_id() != NO_INCARNATION)
+}
+
 fn status_of(fleet: &LocalFleet, relay: &Relay) -> Option<RelayStatus> {
     let shard = fleet.shard_by_id(shard_of(fleet, relay))?;
     let term = shard.term().ok()?;
 
-    let status = match (relay.epoch, shard.find(&relay.client)) {
-        (None, _)
-            if fleet
+    let slot = shard.find(&relay.client);
+    let status = if relay.epoch.is_none() {
+        let is_up = if is_bridge(relay) {
+            fleet
                 .common
                 .gateways()?
-                .is_bridge_connected(&relay.client)? =>
-        {
+                .is_bridge_connected(&relay.client)?
+        } else {
+            // A status device that has never reported takes no device offline.
+            slot.is_none_or(|slot| slot.presence() != Presence::Offline)
+        };
+        if is_up {
             RelayStatus::Up(None)
-        },
-        (None, _) | (_, None) => RelayStatus::GONE,
-        (Some(epoch), Some(slot)) if slot.is_online_as(epoch) => RelayStatus::Up(Some(epoch)),
-        (Some(_), Some(_)) => {
-            let record = shard.load_device(&relay.client).ok()?;
-            record.as_deref().map_or(RelayStatus::GONE, RelayStatus::of)
-        },
+        } else {
+            RelayStatus::GONE
+        }
+    } else if let Some(epoch) = slot.and_then(|slot| slot.online_epoch()) {
+        RelayStatus::Up(Some(epoch))
+    } else {
+        let record = shard.load_device(&relay.client).ok()?;
+        record.as_deref().map_or(RelayStatus::GONE, RelayStatus::of)
     };
     shard.ensure_term(term).ok().map(|()| status)
 }

@@ -11,7 +11,7 @@ use std::{
 use umbel_core::{
     cluster::Release,
     device::{DisconnectReason, Presence, Relay, RelayStatus, RelayedMessage, Signal},
-    ids::{ClientId, SessionEpoch},
+    ids::{ClientId, NodeId, SessionEpoch},
     message::{Message, Qos},
     profiles::Profile,
     streams::{Author, SinkPort, SpoolFuture, StreamOutput},
@@ -24,6 +24,8 @@ use crate::{
         cluster_tests::hex,
         rpc::{HeartbeatRequest, HeartbeatResponse},
     },
+    profiles::Committed,
+    rpc::Rpc as _,
     tests::{client, connect_request, device, eventually, router::net::TestCluster},
 };
 
@@ -47,20 +49,30 @@ async fn connect_hub(net: &TestCluster, node: u64) -> SessionEpoch {
         .unwrap()
 }
 
-async fn announce(net: &TestCluster, publisher: &str, epoch: SessionEpoch) {
-    let topic = "zigbee2mqtt/plug/availability".to_owned();
+fn publish(
+    net: &TestCluster,
+    publisher: &str,
+    epoch: SessionEpoch,
+    topic: &str,
+    payload: &'static str,
+) -> Option<Committed> {
+    let topic = format!("zigbee2mqtt/{topic}");
     let message = Message {
         publisher: Some(client(publisher)),
         epoch,
         retain: true,
         ..Message::from_cluster(
             topic,
-            "online".into(),
+            payload.into(),
             Qos::AtLeastOnce,
             Timestamp::default(),
         )
     };
-    let committed = net.router(1).tap(&message, Author::Trusted).committed;
+    net.router(1).tap(&message, Author::Trusted).committed
+}
+
+async fn announce(net: &TestCluster, publisher: &str, epoch: SessionEpoch) {
+    let committed = publish(net, publisher, epoch, "plug/availability", "online");
     committed.unwrap().await.unwrap();
     assert_eq!(net.presence(1, PLUG).await, Presence::Online);
 }
@@ -162,6 +174,82 @@ async fn devices_follow_a_bridge_to_another_broker() {
 }
 
 #[tokio::test]
+async fn devices_behind_another_broker_follow_their_status_device() {
+    let net = cluster(None).await;
+    net.router(3)
+        .attach_sinks(Arc::new(Bridge(AtomicBool::new(true))));
+    let epoch = SessionEpoch::default();
+    announce(&net, "$bridge/home", epoch).await;
+
+    for presence in [Presence::Offline, Presence::Online] {
+        let committed = publish(
+            &net,
+            "$bridge/home",
+            epoch,
+            "bridge/state",
+            presence.as_str(),
+        );
+        committed.unwrap().await.unwrap();
+        net.wait_for_presence(1, PLUG, presence).await;
+    }
+}
+
+#[tokio::test]
+async fn frequent_metrics_from_one_connection_skip_the_owner() {
+    let net = cluster(None).await;
+    let epoch = connect_hub(&net, 1).await;
+    announce(&net, "hub", epoch).await;
+    let needs_owner = || publish(&net, "hub", epoch, "plug", r#"{"power":1}"#).is_some();
+
+    assert!(!needs_owner());
+    net.clock.advance(Duration::from_secs(2));
+    assert!(needs_owner());
+}
+
+#[tokio::test]
+async fn a_check_skips_an_awaited_relay_that_is_still_disconnected() {
+    let net = cluster(None).await;
+    let epoch = connect_hub(&net, 1).await;
+    net.disconnect(1, "hub", epoch, DisconnectReason::ConnectionLost)
+        .await
+        .unwrap();
+    let check = CheckRelays {
+        relays: Vec::new(),
+        awaited: vec![Relay {
+            client: client("hub"),
+            epoch: Some(epoch),
+        }],
+    };
+    assert_eq!(
+        check.handle(net.router(3).local(), NodeId(1)).await,
+        Ok(Vec::new())
+    );
+}
+
+#[tokio::test]
+async fn the_index_lists_each_watch_once_with_its_own_devices() {
+    let net = cluster(None).await;
+    announce(&net, "hub", connect_hub(&net, 1).await).await;
+    let first = net
+        .view(1, PLUG)
+        .await
+        .unwrap()
+        .record
+        .relay_watch()
+        .unwrap();
+    let mut second = first.clone();
+    second.relay.client = client("other");
+
+    let index = super::watches::RelayWatches::default();
+    for (id, watch) in [("a", &first), ("b", &first), ("c", &first), ("b", &second)] {
+        index.set(&client(id), Some(watch.clone()));
+    }
+    assert_eq!(index.devices(&first, 9), [client("a"), client("c")]);
+    assert_eq!(index.devices(&second, 9), [client("b")]);
+    assert_eq!(index.page(None, 9), [first, second]);
+}
+
+#[tokio::test]
 async fn no_relay_is_stored_until_every_node_runs_0_4() {
     let net = cluster(None).await;
     net.node(1).nodes.set_oldest_release(Release::V0_3);
@@ -185,17 +273,20 @@ fn relay_rpc_encoding_is_stable() {
             signal: Signal::Online { is_retained: true },
             timeout: None,
             principal: "p".to_owned(),
+            is_persistent: false,
+            status_device: None,
         },
     };
     let check = CheckRelays {
         relays: vec![relay.clone()],
+        awaited: Vec::new(),
     };
     let statuses = vec![(relay, RelayStatus::GONE)];
     assert_eq!(
         hex(&HeartbeatRequest::Relayed(record)),
-        "03016401017201050101000170"
+        "030164010172010501010001700000"
     );
-    assert_eq!(hex(&HeartbeatRequest::CheckRelays(check)), "040101720105");
+    assert_eq!(hex(&HeartbeatRequest::CheckRelays(check)), "04010172010500");
     assert_eq!(hex(&HeartbeatResponse::Relayed(true)), "0301");
     assert_eq!(
         hex(&HeartbeatResponse::Relays(statuses)),

@@ -241,7 +241,13 @@ impl Slot {
     /// Whether the client is certainly online with this epoch. If not, the caller must consult the
     /// full record.
     pub(crate) fn is_online_as(&self, epoch: SessionEpoch) -> bool {
-        epoch.0 != 0 && self.online_epoch.load(Ordering::Acquire) == epoch.0 && !self.is_in_doubt()
+        self.online_epoch() == Some(epoch)
+    }
+
+    /// Returns the epoch with which the client is certainly online.
+    pub(crate) fn online_epoch(&self) -> Option<SessionEpoch> {
+        let epoch = self.online_epoch.load(Ordering::Acquire);
+        (epoch != 0 && !self.is_in_doubt()).then_some(SessionEpoch(epoch))
     }
 
     pub(crate) fn is_in_doubt(&self) -> bool {

@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Announcement, Change, DeviceRecord, DisconnectReason, Evidence, Heartbeat, Kind, Link,
-    Presence, Reason, Reply, announcement,
+    MISSED_HEARTBEATS, Presence, Reason, Reply, announcement,
     machine::{InputContext, RecordUpdate, reply_only},
 };
 use crate::{
     ids::{ClientId, SessionEpoch},
     message::Message,
+    time::Timestamp,
 };
 
 /// Prefix of the publisher of messages that an MQTT bridge receives. No device ID can have it.
@@ -22,12 +23,20 @@ pub const BRIDGE_PUBLISHER_PREFIX: &str = "$bridge/";
 
 /// Linked sites of older releases could not read a new reason.
 const LOST: Reason = Reason::Disconnected(DisconnectReason::ConnectionLost);
+const LEFT: Reason = Reason::Disconnected(DisconnectReason::ClientInitiated);
+
+/// A longer timeout survives outages, at the cost of one write per heartbeat interval.
+const RESTARTING_TIMEOUT_MAX: Duration = Duration::from_hours(1);
+/// Time for queued messages to arrive after an outage.
+const REMAINING_TIMEOUT_MIN: Duration = Duration::from_mins(10);
+/// Bounds the writes for a device that has several publishers.
+const FALLBACK_CHANGE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A relaying connection. Part of the storage and wire formats.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Relay {
     pub client: ClientId,
-    /// `None` for a bridge of this cluster to another broker.
+    /// `None` for a bridge of this cluster to another broker, and for a status device.
     pub epoch: Option<SessionEpoch>,
 }
 
@@ -67,6 +76,10 @@ pub struct RelayedMessage {
     pub timeout: Option<Duration>,
     /// The publisher, for lifecycle events.
     pub principal: String,
+    /// The relay stays connected, so even a device with a heartbeat follows its connection.
+    pub is_persistent: bool,
+    /// The device that represents a publisher behind another broker.
+    pub status_device: Option<ClientId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,6 +89,17 @@ enum Announced {
     /// A relay does not repeat a retained `online` after a reconnect, because the broker still has it.
     Retained,
     Offline,
+    /// Like `Offline`, but a later connection of the relay ends it, because its `online` can be lost.
+    Will,
+}
+
+/// The relay to check before a device without announcements goes offline.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Fallback {
+    /// Another publisher: a tool, or the same relay with a new client ID.
+    Candidate(Relay),
+    /// The relay that a candidate has replaced. It can still reconnect.
+    Former(Relay),
 }
 
 /// The basis of a relayed presence. Stored as JSON in a hidden tag, since 0.4.
@@ -86,9 +110,49 @@ pub struct RelayState {
     announced: Announced,
     /// Copied from the profile, which a starting node may load after its shards.
     timeout: Option<Duration>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fallback: Option<Fallback>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    status_device: Option<ClientId>,
 }
 
 impl RelayState {
+    pub(crate) const fn is_announced_offline(&self) -> bool {
+        matches!(self.announced, Announced::Offline | Announced::Will)
+    }
+
+    /// Returns the longest lag of the stored `last_seen`, or `None` if messages do not update it.
+    fn checkpoint_interval(&self) -> Option<Duration> {
+        let timeout = self.timeout?;
+        (timeout > RESTARTING_TIMEOUT_MAX).then(|| timeout / MISSED_HEARTBEATS)
+    }
+
+    /// Returns `false` if there is no fallback.
+    fn switch_to_fallback(&mut self) -> bool {
+        match self.fallback.take() {
+            Some(Fallback::Candidate(relay)) => {
+                self.fallback = self.relay.replace(relay).map(Fallback::Former)
+            },
+            Some(Fallback::Former(relay)) => self.relay = Some(relay),
+            None => return false,
+        }
+        true
+    }
+
+    /// Keeps the relay, so that a tool that publishes once does not take the device offline.
+    fn with_other_publisher(&self, message: &RelayedMessage, age: Duration) -> Self {
+        let mut state = self.clone();
+        state.timeout = message.timeout;
+        if let Some(sender) = &message.relay
+            && self.relay.is_some()
+            && self.announced == Announced::Nothing
+            && (self.fallback.is_none() || age >= FALLBACK_CHANGE_INTERVAL)
+        {
+            state.fallback = Some(Fallback::Candidate(sender.clone()));
+        }
+        state
+    }
+
     /// The default applies only if nothing else can end the presence.
     pub(super) fn heartbeat_timeout(&self, default: Duration) -> Option<Duration> {
         let is_unbounded = self.relay.is_none() && self.announced == Announced::Nothing;
@@ -127,7 +191,9 @@ impl RelayStatus {
         match record.session.as_ref().map(|session| session.link) {
             Some(Link::Up) => Self::Up(Some(record.epoch)),
             Some(Link::Lost { .. }) => Self::Stale,
-            _ if record.presence == Presence::Offline => Self::Down(record.reason),
+            Signal::Activity { .. } if record.presence == Presence::Offline => {
+                Self::Down(record.reason)
+            },
             Some(Link::Down { .. }) | None => Self::GONE,
         }
     }
@@ -137,9 +203,11 @@ impl RelayStatus {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RelayWatch {
     pub relay: Relay,
+    /// The relay counts as down while this device is offline.
+    pub status_device: Option<ClientId>,
     /// A later connection of the relay continues the announcement.
     resumes: bool,
-    presence: Presence,
+    pub presence: Presence,
 }
 
 impl RelayWatch {
@@ -162,17 +230,38 @@ impl DeviceRecord {
     pub fn relay_watch(&self) -> Option<RelayWatch> {
         let state = self.attributes.relayed.as_ref()?;
         let relay = state.relay.clone()?;
-        let resumes = state.announced == Announced::Retained || relay.epoch.is_none();
+        let resumes = matches!(state.announced, Announced::Retained | Announced::Nothing)
+            || relay.epoch.is_none();
 
         let is_final = self.presence == Presence::Offline
-            && (!resumes
-                || state.announced == Announced::Offline
-                || self.reason == Reason::HeartbeatLate);
+            && (!resumes || state.is_announced_offline() || self.reason == Reason::HeartbeatLate);
         (!is_final).then_some(RelayWatch {
             relay,
+            status_device: state.status_device.clone(),
             resumes,
             presence: self.presence,
         })
+    }
+
+    /// Returns the rest of a long heartbeat timeout, or `None` if the timeout starts again.
+    pub fn remaining_timeout(&self, now: Timestamp) -> Option<Duration> {
+        let state = self.attributes.relayed.as_ref()?;
+        let timeout = state.timeout?;
+        let deadline = self.last_seen? + timeout + state.checkpoint_interval()?;
+        Some(deadline.since(now).clamp(REMAINING_TIMEOUT_MIN, timeout))
+    }
+
+    fn last_announcement(&self) -> Announced {
+        match &self.attributes.relayed {
+            Some(state) => state.announced,
+            // Release 0.3 stored only the evidence. If the device has ever connected, it can stem from a DISCONNECT.
+            None if self.evidence == Evidence::Farewell
+                && self.epoch.0 == self.created_at.millis() =>
+            {
+                Announced::Offline
+            },
+            None => Announced::Nothing,
+        }
     }
 
     /// Whether a `connected` event without a connection still lacks its `disconnected`.
@@ -205,64 +294,102 @@ pub(super) fn on_message(context: InputContext<'_>, message: &RelayedMessage) ->
         return announcement::on_announcement(context, Announcement { is_online, through });
     }
 
-    if let Some(state) = next_state(&update.record, message) {
-        update.adopt_relay_state(state, message);
+    let age = update
+        .now
+        .since(update.record.last_seen.unwrap_or_default());
+    if applies(&update.record, message)
+        && let Some(state) = next_state(&update.record, message, age)
+    {
+        update.adopt_relay_state(state, message, age);
     }
     update.finish(Some(Reply::Done))
 }
 
-/// Returns `None` if the message has no effect.
-fn next_state(record: &DeviceRecord, message: &RelayedMessage) -> Option<RelayState> {
+/// Returns `None` if the message has no effect. `age` is the age of the stored `last_seen`.
+fn next_state(
+    record: &DeviceRecord,
+    message: &RelayedMessage,
+    age: Duration,
+) -> Option<RelayState> {
     let stored = record.attributes.relayed.as_deref();
-    let is_at_site = record.presence == Presence::Online && record.evidence == Evidence::Site;
-    if is_at_site || stored.is_some_and(|stored| stored.supersedes(message)) {
-        return None;
-    }
-
-    let before = stored.map_or(Announced::Nothing, |stored| stored.announced);
+    let before = record.last_announcement();
     let is_same_client = stored.is_some_and(|stored| stored.has_client_of(message));
+    let is_same_connection = stored.is_some_and(|stored| stored.relay == message.relay);
     let is_still_retained = is_same_client && before == Announced::Retained;
-    let is_online = record.presence == Presence::Online;
+    // A device with a heartbeat may use a new connection for each message.
+    let follows_connection = message.timeout.is_none() || message.is_persistent;
+
     let mut relay = message.relay.clone();
     let announced = match message.signal {
+        Signal::Will if before != Announced::Offline => Announced::Will,
         Signal::Offline | Signal::Cleared | Signal::Will => Announced::Offline,
         Signal::Online { is_retained } if is_retained || is_still_retained => Announced::Retained,
         Signal::Online { .. } => Announced::Online,
-        Signal::Activity {
-            ends_offline: false,
-        } if before == Announced::Offline => return None,
-        // A tool that publishes once must not take the device offline when it disconnects.
-        Signal::Activity { .. } if is_still_retained || is_online && !is_same_client => {
-            relay.clone_from(&stored?.relay);
+        Signal::Activity { .. }
+            if is_still_retained && (follows_connection || record.reason != LEFT) =>
+        {
             before
         },
-        Signal::Activity { .. }
-            if relay.is_some() && matches!(before, Announced::Online | Announced::Retained) =>
+        Signal::Activity { .. } if record.presence == Presence::Online && !is_same_client => {
+            return Some(stored?.with_other_publisher(message, age));
+        },
+        _ if relay.is_some()
+            && (follows_connection || is_same_connection)
+            && !matches!(before, Announced::Nothing | Announced::Offline) =>
         {
             Announced::Online
         },
         Signal::Activity { .. } => {
-            // A device with a heartbeat may use a new connection for each message.
-            relay = relay.filter(|_| message.timeout.is_none());
+            relay = relay.filter(|_| follows_connection);
             Announced::Nothing
         },
     };
+
+    let fallback = stored.and_then(|stored| stored.fallback.clone());
+    let is_candidate = matches!(fallback, Some(Fallback::Candidate(_)));
     Some(RelayState {
         relay,
         announced,
         timeout: message.timeout,
+        fallback: fallback.filter(|_| is_candidate && announced == Announced::Nothing),
+        status_device: message.status_device.clone(),
     })
 }
 
+/// Rejects outdated messages, and activity that does not show that the device is alive.
+fn applies(record: &DeviceRecord, message: &RelayedMessage) -> bool {
+    let stored = record.attributes.relayed.as_deref();
+    let is_at_site = record.presence == Presence::Online && record.evidence == Evidence::Site;
+    if is_at_site || stored.is_some_and(|stored| stored.supersedes(message)) {
+        return false;
+    }
+    let Signal::Activity { ends_offline } = message.signal else {
+        return true;
+    };
+
+    match (record.last_announcement(), stored) {
+        (Announced::Will, Some(stored)) => {
+            ends_offline || stored.has_client_of(message) && message.relay > stored.relay
+        },
+        (Announced::Offline, _) => ends_offline,
+        // A back end can publish on the topics of a device that has its own connections.
+        (_, None) => {
+            message.timeout.is_some()
+                || record.presence == Presence::Never
+                || record.reason == Reason::HeartbeatLate
+        },
+        (_, Some(_)) => true,
+    }
+}
+
 impl RecordUpdate<'_> {
-    fn adopt_relay_state(&mut self, state: RelayState, message: &RelayedMessage) {
+    fn adopt_relay_state(&mut self, state: RelayState, message: &RelayedMessage, age: Duration) {
         let is_return = matches!(message.signal, Signal::Activity { .. })
             && (self.record.attributes.relayed.is_some()
                 || self.record.reason == Reason::HeartbeatLate);
         match message.signal {
             Signal::Will => self.end_relayed(LOST, Evidence::ConnectionClosed),
-            // A relay announces `offline` when it cannot reach the device.
-            Signal::Offline | Signal::Cleared => self.end_relayed(LOST, Evidence::Farewell),
+            Signal::Offline | Signal::Cleared => self.end_relayed(LEFT, Evidence::Farewell),
             Signal::Activity { .. } | Signal::Online { .. } => {
                 let reason = if is_return {
                     Reason::HeardAgain
@@ -273,7 +400,14 @@ impl RecordUpdate<'_> {
             },
         }
 
-        if self.record.attributes.relayed.as_deref() != Some(&state) {
+        let is_online = self.record.presence == Presence::Online;
+        let is_due = state
+            .checkpoint_interval()
+            .is_some_and(|interval| age >= interval);
+        if is_online && is_due || self.record.attributes.relayed.as_deref() != Some(&state) {
+            if is_online {
+                self.record.last_seen = Some(self.now);
+            }
             self.record.attributes.relayed = Some(Box::new(state));
             self.mark_durable();
         }
@@ -284,6 +418,14 @@ impl RecordUpdate<'_> {
         if self.record.relay_watch().as_ref() != Some(watch) {
             return;
         }
+        if matches!(status, RelayStatus::Down(_))
+            && let Some(state) = &mut self.record.attributes.relayed
+            && state.switch_to_fallback()
+        {
+            self.mark_durable();
+            return;
+        }
+
         match watch.transition(status) {
             Some((Presence::Online, reason)) => {
                 // The relay is back, but the device has sent nothing.

@@ -72,15 +72,9 @@ fn a_needless_escape_does_not_address_another_device() {
 }
 
 #[test]
-fn zigbee2mqtt_registers_neither_the_bridge_nor_commands() {
+fn zigbee2mqtt_ignores_bridge_details_and_commands() {
     let profile = Profile::shipped("zigbee2mqtt").unwrap();
-    for rest in [
-        "bridge/state",
-        "a/set",
-        "a/b/set/state",
-        "a/get",
-        "a/action",
-    ] {
+    for rest in ["bridge/info", "a/set", "a/b/set/state", "a/get", "a/action"] {
         let result = dry_run(
             &profile,
             &format!("zigbee2mqtt/{rest}"),
@@ -247,6 +241,7 @@ fn only_new_options_need_release_0_4() {
         ),
         (json!({"heartbeat": "1d"}), true),
         (json!({"time_zone": "UTC"}), true),
+        (json!({"relay": {"persistent": true}}), true),
         (json!({"device": {"escape": true}}), true),
         (json!({"messages": [{"ignore": true}]}), true),
         (json!({"messages": [{"topics": "a/{device+}"}]}), true),

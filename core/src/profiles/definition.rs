@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{CertificateRule, CommandRule, MessageRule, Naming, TopicPattern};
 use crate::{
-    device::{Attributes, DeviceRecord, MISSED_HEARTBEATS, PROFILE_ATTRIBUTE, Presence},
+    device::{Attributes, DeviceRecord, Evidence, MISSED_HEARTBEATS, PROFILE_ATTRIBUTE, Presence},
     ids::{DeviceId, Name},
     json::JsonObject,
     policy::Policy,
@@ -25,6 +25,7 @@ pub struct Profile {
     pub device_type: String,
     /// The expected message interval. Applies to devices without their own connection.
     pub heartbeat: Option<Duration>,
+    pub relay: RelayOptions,
     /// The stream that counts the profile's messages and carries its metrics. It has no topics.
     pub stream: Stream,
     pub(crate) naming: Naming,
@@ -38,7 +39,36 @@ pub struct Profile {
     pub(crate) commands: BTreeMap<Name, CommandRule>,
 }
 
+/// Properties of the client that publishes for a profile's devices.
+#[derive(Clone, Debug, Default)]
+pub struct RelayOptions {
+    /// The client stays connected between messages.
+    pub is_persistent: bool,
+    /// The device whose announcements describe the client itself.
+    pub status_device: Option<DeviceId>,
+}
+
 impl Profile {
+    /// Rejects an invented name with a `/`, whose commands could reach the topics of another device.
+    pub(crate) fn check_addressable(
+        &self,
+        device: &DeviceId,
+        record: &DeviceRecord,
+    ) -> Result<(), String> {
+        let name = self.naming.unescaped(device).unwrap_or_default();
+        let spans_levels = |rule: &MessageRule| {
+            rule.device.is_some() || rule.topics.iter().any(|topic| topic.multi_level.is_some())
+        };
+        // A site repeats this check with its own record.
+        let is_reported = record.attributes.relayed.is_some() || record.evidence == Evidence::Site;
+        if !name.contains('/') || is_reported && self.messages.iter().any(spans_levels) {
+            return Ok(());
+        }
+        Err(format!(
+            "the name `{name}` contains `/`, and no relay has reported it: check the device ID, or wait for its first message"
+        ))
+    }
+
     /// Converts a name from a topic, payload or client ID to a device ID.
     pub fn device_id(&self, spelled: &str) -> Result<DeviceId, String> {
         self.naming.device(spelled)

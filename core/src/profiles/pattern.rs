@@ -66,7 +66,7 @@ pub(crate) struct TopicPattern {
     /// The captures by level index.
     named: Vec<(usize, Affixes)>,
     /// The index of the level [`MULTI_LEVEL_DEVICE`].
-    multi_level: Option<usize>,
+    pub(super) multi_level: Option<usize>,
 }
 
 impl TopicPattern {

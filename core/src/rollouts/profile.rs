@@ -20,7 +20,7 @@ use super::{
     request::RequestId,
 };
 use crate::{
-    device::{ConfigShadow, DeviceRecord, Presence, Reason},
+    device::{ConfigShadow, DeviceRecord, Presence, Reason, RelayState},
     ids::ClientId,
     json::{Json, JsonObject, members},
     message::{Command, Message},
@@ -94,6 +94,7 @@ impl Batch<'_> {
             .find_command(command.name.as_str())
             .and_then(|rule| {
                 let (device, record) = client.as_device().zip(record).ok_or("it is no device")?;
+                profile.check_addressable(&device, &record)?;
                 let given = rule.check(&parameters(command)?)?;
                 let all = rule.complete(&given, &desired)?;
                 let (id, now) = (request_id(execution), self.context.now);
@@ -270,7 +271,9 @@ fn is_online(record: Option<&DeviceRecord>) -> bool {
 /// although it has been silent.
 fn is_known_offline(record: Option<&DeviceRecord>) -> bool {
     record.is_some_and(|record| {
+        let relayed = record.attributes.relayed.as_deref();
         record.presence == Presence::Offline
+            && relayed.is_none_or(RelayState::is_announced_offline)
             && record.reason != Reason::HeartbeatLate
             && !record.is_connected()
     })

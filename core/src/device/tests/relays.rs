@@ -19,12 +19,24 @@ fn relayed(client: &str, epoch: u64, signal: Signal) -> RelayedMessage {
         signal,
         timeout: None,
         principal: client.to_owned(),
+        is_persistent: false,
+        status_device: None,
     }
 }
 
 impl Fixture {
     fn relay(&mut self, client: &str, epoch: u64, signal: Signal) -> Step {
         self.feed(Input::Relayed(Box::new(relayed(client, epoch, signal))))
+    }
+
+    fn relay_daily(&mut self, epoch: u64, signal: Signal) -> Step {
+        let mut message = relayed("hub", epoch, signal);
+        message.timeout = Some(Duration::from_hours(72));
+        self.feed(Input::Relayed(Box::new(message)))
+    }
+
+    fn forget_relay(&mut self) {
+        self.record.as_mut().unwrap().attributes.relayed = None;
     }
 
     fn check_relay(&mut self, status: RelayStatus) -> Step {
@@ -49,7 +61,10 @@ fn offline_as_the_first_message_outlasts_cached_states_and_reconnects() {
     let mut device = Fixture::new("d");
     device.relay("hub", 1, Signal::Offline);
     assert!(device.relay("hub", 2, ACTIVITY).is_noop());
-    assert_eq!(device.presence(), LOST);
+    assert_eq!(
+        device.presence(),
+        (Presence::Offline, "CLIENT_INITIATED_DISCONNECT")
+    );
     assert_eq!(device.record().relay_watch(), None);
 
     device.relay("hub", 2, Signal::Activity { ends_offline: true });
@@ -139,4 +154,107 @@ fn the_stored_form_of_a_relay_is_stable() {
     );
     let read: Attributes = serde_json::from_value(stored).unwrap();
     assert_eq!(read, device.record().attributes);
+}
+
+#[test]
+fn a_quiet_device_tries_another_publisher_and_resumes_with_its_relay() {
+    let mut device = Fixture::new("d");
+    device.relay("hub", 1, ACTIVITY);
+    device.relay("other", 1, ACTIVITY);
+    assert!(device.relay("hub", 1, ACTIVITY).is_noop());
+    assert!(device.relay("third", 1, ACTIVITY).is_noop());
+
+    for client in ["hub", "other", "hub"] {
+        let watch = device.record().relay_watch().unwrap();
+        assert_eq!(watch.relay.client.as_str(), client);
+        assert_eq!(watch.presence, Presence::Online);
+        device.check_relay(RelayStatus::GONE);
+    }
+    assert_eq!(device.presence(), LOST);
+    device.check_relay(RECONNECTED);
+    assert_eq!(device.record().presence, Presence::Online);
+}
+
+#[test]
+fn activity_on_a_later_connection_ends_a_will() {
+    let mut device = Fixture::new("d");
+    device.relay("hub", 1, RETAINED);
+    device.relay("hub", 1, Signal::Will);
+    assert!(device.relay("hub", 1, ACTIVITY).is_noop());
+    assert!(device.relay("tool", 5, ACTIVITY).is_noop());
+    device.relay("hub", 2, ACTIVITY);
+    assert_eq!(device.record().presence, Presence::Online);
+}
+
+#[test]
+fn activity_does_not_revive_a_device_that_went_offline_without_a_stored_relay() {
+    let mut device = Fixture::new("d");
+    device.relay("hub", 1, Signal::Offline);
+    device.forget_relay();
+    assert!(device.relay_daily(1, ACTIVITY).is_noop());
+
+    device.relay("hub", 1, ONLINE);
+    device.check_relay(RelayStatus::GONE);
+    device.forget_relay();
+    assert!(device.relay("backend", 1, ACTIVITY).is_noop());
+}
+
+#[test]
+fn a_long_timeout_counts_from_the_last_stored_message() {
+    let mut device = Fixture::new("d");
+    let start = device.now;
+    device.relay_daily(1, RETAINED);
+    device.now = start + Duration::from_hours(23);
+    assert!(device.relay_daily(1, ACTIVITY).is_noop());
+    device.now = start + Duration::from_hours(24);
+    device.relay_daily(1, ACTIVITY);
+
+    device.now = start + Duration::from_hours(100);
+    device.check_relay(RelayStatus::GONE);
+    device.check_relay(RECONNECTED);
+    assert_eq!(
+        device.record().remaining_timeout(device.now),
+        Some(Duration::from_hours(20))
+    );
+}
+
+#[test]
+fn a_device_that_connects_for_each_heartbeat_stops_following_connections() {
+    for signal in [ONLINE, RETAINED] {
+        let mut device = Fixture::new("d");
+        device.relay_daily(1, signal);
+        let reason = Reason::Disconnected(DisconnectReason::ClientInitiated);
+        device.check_relay(RelayStatus::Down(reason));
+        device.relay_daily(2, ACTIVITY);
+        assert_eq!(device.record().relay_watch(), None);
+        assert!(device.relay_daily(3, ACTIVITY).is_noop());
+    }
+}
+
+#[test]
+fn heartbeats_follow_a_persistent_relay() {
+    let mut device = Fixture::new("d");
+    let mut message = relayed("hub", 1, ACTIVITY);
+    message.timeout = Some(Duration::from_hours(72));
+    message.is_persistent = true;
+    device.feed(Input::Relayed(Box::new(message)));
+    device.check_relay(RelayStatus::GONE);
+    assert_eq!(device.presence(), LOST);
+}
+
+#[test]
+fn a_name_with_a_slash_is_addressable_only_if_a_relay_has_reported_it() {
+    let is_addressable = |profile: &str, id: &str, device: &Fixture| {
+        let profile = crate::profiles::Profile::shipped(profile).unwrap();
+        let id = ClientId::parse(id).unwrap().as_device().unwrap();
+        profile.check_addressable(&id, device.record()).is_ok()
+    };
+    let mut device = Fixture::new("d");
+    device.relay("hub", 1, ACTIVITY);
+    assert!(is_addressable("zigbee2mqtt", "zb-a:2Fb", &device));
+    assert!(!is_addressable("tasmota", "tas-a:2Fb", &device));
+
+    device.forget_relay();
+    assert!(!is_addressable("zigbee2mqtt", "zb-a:2Fb", &device));
+    assert!(is_addressable("zigbee2mqtt", "zb-a", &device));
 }

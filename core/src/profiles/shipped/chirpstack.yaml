@@ -5,6 +5,8 @@ spec:
   device: { prefix: lora-, case: lower, hex_digits: 16 }
   # ChirpStack has no offline event. Set this to the uplink interval of your devices.
   heartbeat: 1d
+  # If ChirpStack has a fixed MQTT client ID, this shows its outages at once:
+  # relay: { persistent: true }
 
   messages:
     - topics: ["application/+/device/{device}/event/up"]

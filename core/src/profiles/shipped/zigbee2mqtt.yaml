@@ -5,9 +5,16 @@ spec:
   # Friendly names can contain spaces and slashes.
   device: { prefix: zb-, escape: true }
   # Enable `availability` in Zigbee2MQTT, or set `heartbeat` here. Otherwise a dead device stays online.
+  relay: { persistent: true, status_device: bridge }
 
   messages:
-    - description: The bridge itself, commands of other apps, and copies of button actions.
+    - description: Zigbee2MQTT itself, as the device `zb-bridge`.
+      topics: ["zigbee2mqtt/{device}/state"]
+      when: { value: "{device}", is: [bridge] }
+      format: text
+      presence: { value: "{/state or payload}", online: [online], otherwise: offline }
+
+    - description: Other topics of the bridge, commands of other apps, and copies of button actions.
       topics:
         - zigbee2mqtt/bridge/#
         - zigbee2mqtt/{device+}/set

@@ -7,6 +7,7 @@ mod messages;
 use std::time::Duration;
 
 use super::{
+    RelayOptions,
     admission::{CertificateRule, policy_of},
     definition::{Profile, Profiles},
     naming::{Case, Naming},
@@ -32,13 +33,14 @@ const HEARTBEAT_MAX_0_3: Duration = Duration::from_hours(6);
 /// Leaves room for the prefix in the name of the profile's stream.
 const NAME_BYTES_MAX: usize = 64;
 
-const FIELDS: [&str; 14] = [
+const FIELDS: [&str; 15] = [
     "description",
     "type",
     "device",
     "certificate",
     "policy",
     "heartbeat",
+    "relay",
     "time_zone",
     "units",
     "aliases",
@@ -102,6 +104,7 @@ pub(crate) fn needs_0_4(text: &str) -> Option<&'static str> {
         "time_zone",
         "units",
         "escape",
+        "relay",
         "ignore",
         "time_pointer",
         "device_pointer",
@@ -140,6 +143,7 @@ impl Profile {
             name: name.clone(),
             device_type: device_type.unwrap_or(name.as_str()).trim().to_owned(),
             heartbeat,
+            relay: relay(&spec, &naming)?,
             stream: stream(name, &spec)?,
             policy: policy_of(&naming, &publish, &subscribe),
             subscribe,
@@ -165,6 +169,20 @@ fn stream(name: &Name, spec: &Spec<'_>) -> Result<Stream, InvalidField> {
         is_device_in_payload: false,
         device_field: String::new(),
         decoder: Decoder(Format::Number(String::new(), Scale::IDENTITY)),
+    })
+}
+
+fn relay(profile: &Spec<'_>, naming: &Naming) -> Result<RelayOptions, InvalidField> {
+    let Some(spec) = profile.object("relay")? else {
+        return Ok(RelayOptions::default());
+    };
+    spec.deny_unknown_fields(&["persistent", "status_device"])?;
+    let device = spec.text("status_device")?.map(|name| naming.device(name));
+    Ok(RelayOptions {
+        is_persistent: spec.flag("persistent")?,
+        status_device: device
+            .transpose()
+            .map_err(|why| spec.error("status_device", why))?,
     })
 }
 

@@ -159,3 +159,15 @@ fn a_rollout_uses_the_profile_topic() {
         ("beep", Status::Succeeded)
     );
 }
+
+#[test]
+fn a_relayed_device_gets_commands_unless_offline_was_announced() {
+    for (announced, status) in [("Nothing", Status::Sent), ("Offline", Status::Failed)] {
+        let mut world = Fixture::with_profile();
+        world.set_presence(Presence::Offline);
+        let record = world.rows.record.as_mut().unwrap();
+        record.attributes.relayed =
+            serde_json::from_value(json!({"announced": announced})).unwrap();
+        assert_eq!(world.send_command("a", "open", &json!({})), Ok(status));
+    }
+}

@@ -34,6 +34,9 @@ pub(crate) struct ProfileSpec {
     /// The expected interval between messages. A device without its own connection is offline after three intervals.
     #[schema(required = false, example = "30s")]
     heartbeat: String,
+    /// The client that publishes for the devices.
+    #[schema(required = false)]
+    relay: ProfileRelay,
     /// The IANA time zone of timestamps without an offset. Default: UTC.
     #[schema(required = false)]
     time_zone: String,
@@ -58,6 +61,18 @@ pub(crate) struct ProfileSpec {
     /// Sinks that receive the devices' messages, in addition to the sinks that list the stream `profile:NAME`.
     #[schema(required = false)]
     sinks: Vec<String>,
+}
+
+/// A client that publishes for devices without their own connection.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ProfileRelay {
+    /// Whether the client stays connected. Devices with a `heartbeat` then go offline when it disconnects.
+    #[schema(required = false)]
+    persistent: bool,
+    /// The name of the device that represents the client. Devices behind another broker are offline while it is offline.
+    #[schema(required = false, example = "bridge")]
+    status_device: String,
 }
 
 /// The mapping from a name in a topic or client ID to the device ID in the registry.
