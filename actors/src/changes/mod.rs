@@ -8,6 +8,7 @@ mod client;
 mod delivery;
 #[cfg(test)]
 mod delivery_tests;
+mod erased;
 pub(crate) mod history;
 pub(crate) mod metrics;
 mod owner;

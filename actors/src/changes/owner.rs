@@ -8,14 +8,14 @@ use umbel_core::{
 use umbel_storage::Table;
 
 use super::{
-    Start,
+    Start, erased,
     rows::Scanner,
     rpc::{
         ByShard, Entry, ExportPage, ExportShadows, ExportedShadow, ReadChanges, ShardError,
         ShardPage,
     },
 };
-use crate::{fleet::LocalFleet, model::Refused, records, shard::Shard};
+use crate::{erasure::marker, fleet::LocalFleet, model::Refused, records, shard::Shard};
 
 /// Bytes that one request reads, whether or not the reader may see them.
 const PAGE_BYTES: u64 = 512 << 10;
@@ -103,15 +103,19 @@ impl PageReader<'_> {
             next: from,
             has_more: from.offset < end,
         };
+        let has_markers = page.has_more && marker::any(shard.rows())?;
         let mut scanner = Scanner::new(shard.rows(), from.offset);
         while page.has_more && self.entries_left > 0 && self.bytes_left > 0 {
-            let Some((offset, record)) = scanner.next_record()? else {
+            let Some((offset, mut record)) = scanner.next_record()? else {
                 page.has_more = false;
                 break;
             };
             self.bytes_left = self.bytes_left.saturating_sub(offset - page.next.offset);
             page.next.offset = offset;
             page.has_more = offset < end;
+            if has_markers && !erased::redact(shard.rows(), &mut record)? {
+                continue;
+            }
 
             let device = load_for_scope(&shard, self.scope, &record.client)?;
             if let Some(record) = self.scope.view(record, device.as_ref()) {

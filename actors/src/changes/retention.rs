@@ -14,6 +14,7 @@ use umbel_core::{
 use umbel_storage::{Table, Write, change_log, spawn_blocking};
 
 use super::{
+    erased,
     metrics::{SIZE, TRIMMED, UNDELIVERED},
     rows::{self, Scanner},
 };
@@ -140,6 +141,7 @@ async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
             || (tail.next > 0 && now.since(tail.oldest_at) >= keep.saturating_add(slack))
     };
     if !is_due {
+        erased::expire_markers(&shard).await?;
         return Ok(false);
     }
 
@@ -150,6 +152,7 @@ async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
         cut.commit(&shard, term).await?;
     }
     shard.tail(term)?.oldest_at = cut.oldest_at.unwrap_or(now);
+    erased::expire_markers(&shard).await?;
     Ok(cut.is_partial)
 }
 

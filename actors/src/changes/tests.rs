@@ -1,3 +1,4 @@
+mod erased;
 mod readers;
 
 use std::{

@@ -36,6 +36,10 @@ impl LocalFleet {
         if !self.common.ledger.hosts(LOG_SHARD) {
             return Err(Refused::Unavailable);
         }
+        self.load_erasure_rows()
+    }
+
+    pub(super) fn load_erasure_rows(&self) -> Result<(), Refused> {
         let rows = self.erasure_shard()?.rows();
         while self.apply_erasures(owner::read(rows, self.erasure_position())?) {}
         Ok(())

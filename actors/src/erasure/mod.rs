@@ -1,6 +1,7 @@
 //! The log of history erasures, and the erasure of the data that a device's shard holds.
 
 mod client;
+pub(crate) mod marker;
 mod owner;
 pub(crate) mod rpc;
 #[cfg(test)]

@@ -7,6 +7,7 @@ use umbel_core::{
 };
 use umbel_storage::{Table, Write, codec};
 
+use super::marker::Marker;
 use crate::{
     device::Work, fleet::LocalFleet, metrics::CommandKind, model::Refused, records::Rows,
     shard::Shard, streams::checkpoint,
@@ -19,11 +20,18 @@ const PROGRESS_KEY: &[u8] = b"p";
 const PAGE: usize = if cfg!(test) { 2 } else { 1_000 };
 
 pub(super) async fn record(
-    shard: &Shard,
+    fleet: &LocalFleet,
     device: DeviceId,
     cutoff: Timestamp,
 ) -> Result<Erasure, Refused> {
+    let shard = fleet.erasure_shard()?;
     let mut guard = shard.erasures.lock(shard).await?;
+    fleet.load_erasure_rows()?;
+    let earlier = fleet.erasures().read().latest(device.as_str()).cloned();
+    let cutoff = earlier
+        .as_ref()
+        .map_or(cutoff, |earlier| earlier.cutoff.max(cutoff));
+
     let mut progress = read_progress(shard.rows())?;
     // Numbers derive from the clock, so that a repair of the shard does not reuse them.
     progress.recorded = (progress.recorded + 1).max(cutoff.millis());
@@ -35,7 +43,11 @@ pub(super) async fn record(
 
     let row = codec::encode(FORMAT, &erasure).map_err(|_too_large| Refused::TooLarge)?;
     let entry = Write::put(Table::Erasure, entry_key(erasure.number), row);
-    guard.commit(vec![entry, put_progress(progress)?]).await?;
+    let mut writes = vec![entry, put_progress(progress)?];
+    if let Some(earlier) = earlier.filter(|earlier| earlier.number != erasure.number) {
+        writes.push(Write::delete(Table::Erasure, entry_key(earlier.number)));
+    }
+    guard.commit(writes).await?;
     Ok(erasure)
 }
 
@@ -82,18 +94,29 @@ pub(super) async fn advance(shard: &Shard, purged: u64, expired: u64) -> Result<
 pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Refused> {
     let device = erasure.device.clone();
     let client = ClientId::from(device.clone());
+    let shard = fleet.shard(&client);
+    let guard = shard.erasures.lock(shard).await?;
+    // A repeat would delete newer data.
+    let applied = Marker::get(shard.rows(), device.as_str())?;
+    if applied.is_some_and(|marker| marker.number >= erasure.number) {
+        return guard.ensure_term();
+    }
+
+    let marker = Marker {
+        cutoff: erasure.cutoff,
+        number: erasure.number,
+        cleared_at: fleet.common.clock.shared(),
+    };
     // From now on, a delayed report or handover cannot bring the values back.
     fleet.common.erasures.write().insert(erasure);
-
-    let shard = fleet.shard(&client);
     shard.last_words.forget(&client);
-    checkpoint::erase(shard, &device).await?;
-
     let work = Work::DeleteHistory(None);
     fleet
         .call_actor(&client, CommandKind::Shadow, work, None)
-        .await
-        .map(drop)
+        .await?;
+
+    // The marker commits last, so it implies all other steps.
+    checkpoint::erase(shard, &device, marker.put(device.as_str())?).await
 }
 
 fn read_progress(rows: Rows<'_>) -> Result<ErasureProgress, Refused> {

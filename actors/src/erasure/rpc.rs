@@ -33,7 +33,7 @@ responses! {
     }
 }
 
-/// Appends to the log. A retry appends a second entry with the same effect.
+/// Appends to the log, and deletes the device's earlier entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordErasure {
     pub(super) device: DeviceId,
@@ -52,7 +52,7 @@ impl Rpc for RecordErasure {
     }
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        owner::record(fleet.erasure_shard()?, self.device, self.cutoff).await
+        owner::record(fleet, self.device, self.cutoff).await
     }
 }
 
@@ -96,7 +96,7 @@ impl Rpc for AdvanceErasures {
     }
 }
 
-/// Deletes the latest values, the last heartbeat and the shadow history of a device.
+/// Deletes the latest values, the last heartbeat and the shadow history of a device. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClearDevice {
     pub(super) erasure: Erasure,

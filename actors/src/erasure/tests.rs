@@ -64,3 +64,14 @@ async fn row_and_rpc_encodings_are_stable() {
         assert_eq!(hex(&request), bytes);
     }
 }
+
+#[tokio::test]
+async fn a_repeated_erasure_replaces_the_entry_and_keeps_the_latest_cutoff() {
+    let net = TestCluster::new(1).await;
+    for cutoff in [CUTOFF, CUTOFF, Timestamp::from_millis(1)] {
+        let erasure = net.router(1).record_erasure(&device("a"), cutoff).await;
+        assert_eq!(erasure.unwrap().cutoff, CUTOFF);
+    }
+    let rows = net.ledger.scan(LOG_SHARD, Table::Erasure, b"e", None, 10);
+    assert_eq!(rows.unwrap().len(), 1);
+}

@@ -103,7 +103,8 @@ pub(crate) struct Shard {
     pub(crate) certificates: ShardWriter,
     pub(crate) controllers: ShardWriter,
     pub(crate) events: ShardWriter,
-    pub(crate) erasures: ShardWriter,
+    /// The cache is the key after which the expiry of markers continues.
+    pub(crate) erasures: ShardWriter<Option<Vec<u8>>>,
     pub(crate) kv: ShardWriter,
     pub(crate) lists: ShardWriter<Manifests>,
     /// The linked sites for which this shard queues changes.

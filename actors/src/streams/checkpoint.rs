@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::{task::yield_now, time::timeout};
-use umbel_core::{ids::DeviceId, streams::Latest};
+use umbel_core::{ids::DeviceId, streams::Latest, time::Timestamp};
 use umbel_storage::{
     codec,
     table::{Table, Write},
@@ -17,6 +17,7 @@ use umbel_storage::{
 
 use super::rpc::{HandOverLatest, SavedValues};
 use crate::{
+    erasure::marker::Marker,
     model::Refused,
     ports::BoxFuture,
     records::parse_client_key,
@@ -141,19 +142,20 @@ impl Shard {
 
     fn queue_unsaved_values(&self) {
         self.latest.write().begin_pass(true);
-        let chunks = std::iter::repeat_with(|| next_chunk(self, usize::MAX));
+        // After a pause of this node, the current time would make erased values look new.
+        let changed_at = self.latest.read().changed_at;
+        let chunks = std::iter::repeat_with(|| next_chunk(self, usize::MAX, changed_at));
         let chunks: Vec<_> = chunks.take_while(|chunk| !chunk.is_empty()).collect();
         self.checkpoints.outbox.lock().extend(chunks);
     }
 }
 
 /// Takes up to `limit` devices of the current pass.
-fn next_chunk(shard: &Shard, limit: usize) -> Chunk {
-    let now = shard.common.clock.shared();
+fn next_chunk(shard: &Shard, limit: usize, saved_at: Timestamp) -> Chunk {
     let (mut table, mut chunk, mut bytes) = (shard.latest.write(), Chunk::new(), 0);
     while chunk.len() < limit
         && bytes < CHUNK_BYTES
-        && let Some((device, saved)) = table.next_unsaved(now)
+        && let Some((device, saved)) = table.next_unsaved(saved_at)
     {
         let metrics = saved.metrics.iter().map(|(name, _)| name.len() + 18);
         bytes += device.as_str().len() + 32 + metrics.sum::<usize>();
@@ -173,7 +175,7 @@ async fn save(shard: &Shard, limit: Option<usize>) -> Result<(), Refused> {
             .iter()
             .map(|id| Write::delete(Table::Latest, id.as_str()));
         let mut writes: Vec<_> = removed.collect();
-        let chunk = next_chunk(shard, left);
+        let chunk = next_chunk(shard, left, shard.common.clock.shared());
         left -= chunk.len();
         for (device, saved) in &chunk {
             let row = codec::encode(FORMAT, saved).map_err(|_too_large| Refused::TooLarge)?;
@@ -245,24 +247,28 @@ pub(super) fn read(shard: &Shard, device: &DeviceId) -> Result<Vec<(String, Late
 pub(super) fn accept(shard: &Shard, devices: Chunk) -> Result<(), Refused> {
     let term = shard.term()?;
     for (device, mut saved) in devices {
-        if validate(shard, &device, &mut saved)? {
+        let marker = Marker::get(shard.rows(), device.as_str())?;
+        let is_erased =
+            marker.is_some_and(|marker| saved.saved_at < marker.cutoff.max(marker.cleared_at));
+        if !is_erased && validate(shard, &device, &mut saved)? {
             let mut table = shard.latest.write();
+            // The log covers an erasure whose marker is not committed yet, or has expired.
             let cutoff = shard.common.erasures.read().cutoff(device.as_str());
-            saved
-                .metrics
-                .retain(|(_, latest)| latest.at.min(saved.saved_at) >= cutoff);
-            table.restore(&device, &saved, true);
+            if saved.saved_at >= cutoff {
+                table.changed_at = shard.common.clock.shared();
+                table.restore(&device, &saved, true);
+            }
         }
     }
     shard.ensure_term(term)
 }
 
 /// Deletes the values of a device from memory and from storage.
-pub(crate) async fn erase(shard: &Shard, device: &DeviceId) -> Result<(), Refused> {
+pub(crate) async fn erase(shard: &Shard, device: &DeviceId, marker: Write) -> Result<(), Refused> {
     let mut guard = shard.checkpoints.writer.lock(shard).await?;
     shard.latest.write().erase(device);
     guard
-        .commit(vec![Write::delete(Table::Latest, device.as_str())])
+        .commit(vec![Write::delete(Table::Latest, device.as_str()), marker])
         .await
 }
 

@@ -53,6 +53,8 @@ pub(crate) struct LatestTable {
     /// The key of the last checkpoint that is loaded.
     pub(super) loaded_until: Option<Vec<u8>>,
     pub(super) is_loaded: bool,
+    /// The time at which this owner last accepted reports or a handover.
+    pub(super) changed_at: Timestamp,
     /// The same values by their arrival time, for the devices that send timestamps of their own.
     arrivals: HashMap<DeviceId, LatestValues>,
     /// Unregistered devices and the time of their last report.

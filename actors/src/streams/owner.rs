@@ -134,6 +134,7 @@ impl LocalFleet {
         if let Some(first) = table.deduplicate(batch.id, receipt) {
             return Some(first);
         }
+        table.changed_at = self.common.clock.shared();
         let erasures = self.common.erasures.read();
 
         let sequences = first_sequence(batch.id)..;

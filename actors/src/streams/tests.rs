@@ -288,6 +288,30 @@ async fn erased_values_return_neither_from_a_delayed_report_nor_from_a_checkpoin
 }
 
 #[tokio::test]
+async fn a_handover_is_erased_by_its_arrival_time_and_a_repeated_clear_keeps_newer_values() {
+    let net = TestCluster::new(1).await;
+    let router = net.router(1);
+    let before = net.clock.shared();
+    let cutoff = before + Duration::from_secs(1);
+    let erasure = router.record_erasure(&device("d"), cutoff).await.unwrap();
+    router.clear_erased_device(erasure.clone()).await.unwrap();
+    // A restarted owner has only the marker.
+    drop(std::mem::take(&mut *router.local().erasures().write()));
+
+    for (saved_at, at, value) in [(before, cutoff, 5.0), (cutoff, before, 6.0)] {
+        let saved = SavedValues {
+            metrics: vec![("n".to_owned(), Latest { value, at })],
+            saved_at,
+            unregistered_at: Some(saved_at),
+        };
+        let owner = router.local().shard(&crate::tests::client("d"));
+        super::checkpoint::accept(owner, vec![(device("d"), saved)]).unwrap();
+    }
+    router.clear_erased_device(erasure).await.unwrap();
+    wait_for_latest(&net, 1, "d", Some(6.0)).await;
+}
+
+#[tokio::test]
 async fn dropped_reports_are_counted_cluster_wide() {
     let mut config = fast_config();
     config.rules.admission = Admission::Listed;

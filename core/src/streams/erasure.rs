@@ -70,11 +70,15 @@ impl ErasureLog {
         later.map(|(_, erasure)| erasure)
     }
 
-    /// Adds an erasure, which may arrive before earlier ones. Idempotent.
+    /// Adds an erasure, which may arrive before earlier ones. Each device keeps only its latest. Idempotent.
     pub fn insert(&mut self, erasure: Erasure) {
         let device = erasure.device.as_str();
-        if erasure.cutoff > self.cutoff(device) {
-            self.by_device.insert(device.into(), erasure.number);
+        let order = |one: &Erasure| (one.cutoff, one.number);
+        if self.latest(device).map(order) >= Some(order(&erasure)) {
+            return;
+        }
+        if let Some(earlier) = self.by_device.insert(device.into(), erasure.number) {
+            self.by_number.remove(&earlier);
         }
         self.by_number.insert(erasure.number, erasure);
     }
@@ -108,7 +112,7 @@ mod tests {
     #[test]
     fn the_latest_cutoff_applies_in_any_order_until_its_erasure_expires() {
         let mut log = ErasureLog::default();
-        for number in [2, 1] {
+        for number in [1, 2, 1] {
             log.insert(Erasure {
                 number,
                 device: DeviceId::parse("d").unwrap(),
@@ -117,7 +121,7 @@ mod tests {
         }
         assert_eq!(log.progress().recorded, 0, "others may be missing");
 
-        for (expired, cutoff, count) in [(0, 20, 2), (1, 20, 1), (2, 0, 0)] {
+        for (expired, cutoff, count) in [(0, 20, 1), (1, 20, 1), (2, 0, 0)] {
             let mut page = ErasurePage::default();
             page.progress.expired = expired;
             log.apply(page);

@@ -1,0 +1,69 @@
+//! The row that records, in a device's own shard, that the shard has applied an erasure.
+//!
+//! A marker makes a repeated clear a no-op, and hides the device's records in the change log. It
+//! remains until the erasure is purged and the change log has no record from before the cutoff.
+
+use serde::{Deserialize, Serialize};
+use umbel_core::time::Timestamp;
+use umbel_storage::{Table, Write, codec};
+
+use crate::{model::Refused, records::Rows, shard::Shard};
+
+/// Format of a row.
+const FORMAT: u8 = 1;
+/// The key in [`Table::Erasure`] is this prefix and the device ID.
+pub(crate) const PREFIX: &[u8] = b"d";
+const PAGE: usize = 512;
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Marker {
+    pub(crate) cutoff: Timestamp,
+    /// The position in the erasure log.
+    pub(crate) number: u64,
+    pub(crate) cleared_at: Timestamp,
+}
+
+impl Marker {
+    pub(crate) fn get(rows: Rows<'_>, device: &str) -> Result<Option<Self>, Refused> {
+        let row = rows.get(Table::Erasure, &key(device))?;
+        row.map(|row| Self::decode(rows, &row)).transpose()
+    }
+
+    pub(crate) fn decode(rows: Rows<'_>, row: &[u8]) -> Result<Self, Refused> {
+        codec::decode(FORMAT, row).map_err(|why| rows.unreadable(&why))
+    }
+
+    pub(super) fn put(self, device: &str) -> Result<Write, Refused> {
+        let row = codec::encode(FORMAT, &self).map_err(|_too_large| Refused::TooLarge)?;
+        Ok(Write::put(Table::Erasure, key(device), row))
+    }
+}
+
+/// Returns whether the shard has a marker.
+pub(crate) fn any(rows: Rows<'_>) -> Result<bool, Refused> {
+    Ok(!rows.scan(Table::Erasure, PREFIX, None, 1)?.is_empty())
+}
+
+/// Checks the next page of markers, and deletes the purged ones with a cutoff before `oldest_change`.
+pub(crate) async fn expire(shard: &Shard, oldest_change: Timestamp) -> Result<(), Refused> {
+    let purged = shard.common.erasures.read().progress().purged;
+    let mut guard = shard.erasures.lock(shard).await?;
+    let after = guard.cache().take();
+    let page = shard
+        .rows()
+        .scan(Table::Erasure, PREFIX, after.as_deref(), PAGE)?;
+    *guard.cache() = page.get(PAGE - 1).map(|(key, _)| key.clone());
+
+    let mut writes = Vec::new();
+    for (key, row) in page {
+        let marker = Marker::decode(shard.rows(), &row)?;
+        if marker.number <= purged && marker.cutoff < oldest_change {
+            writes.push(Write::delete(Table::Erasure, key));
+        }
+    }
+    guard.commit(writes).await
+}
+
+fn key(device: &str) -> Vec<u8> {
+    [PREFIX, device.as_bytes()].concat()
+}
