@@ -2,7 +2,7 @@
 //!
 //! Queries, flushes and rollups already skip these records. A purge therefore only retires the
 //! journals, and rewrites the files that still have some. It blocks the caller's thread, not the
-//! writer's. Its progress is not stored: after a start, a store checks the whole erasure log.
+//! writer's.
 
 use std::{
     fs, io,
@@ -31,6 +31,10 @@ const OPEN_FILE_BYTES_MAX: u64 = if cfg!(test) { 256 << 10 } else { 32 << 20 };
 /// A rewrite checks for cancellation after each range of row IDs with this many bits.
 const STEP_BITS: u32 = 53;
 const DAYS_PER_MONTH_MAX: u64 = 31;
+/// With more erasures, one scan of a file replaces the lookups for each device.
+const LOOKUPS_MAX: usize = if cfg!(test) { 2 } else { 1_000 };
+/// Stores the purged position. A mark in each history file would cause an upload of that file.
+const POSITION_FILE: &str = "purged";
 
 /// Inclusive positions in the erasure log.
 #[derive(Debug, Default)]
@@ -58,8 +62,18 @@ impl History {
 
     fn purge_own(&self, is_cancelled: &dyn Fn() -> bool) -> io::Result<()> {
         let shared = self.shared.as_ref();
-        let _guard = shared.rollup_lock.lock();
-        let mut position = shared.erasures.read().progress().recorded;
+        let position_file = shared.config.folder.join(POSITION_FILE);
+        let stored = fs::read_to_string(&position_file).unwrap_or_default();
+        shared
+            .purge
+            .files
+            .fetch_max(stored.parse().unwrap_or(0), SeqCst);
+
+        let mut position = {
+            // Every later step of a rollup skips the erasures up to this position.
+            let _guard = shared.rollup_lock.lock();
+            shared.erasures.read().progress().recorded
+        };
         let purge = Purge::new(shared, shared.purge.files.load(SeqCst), is_cancelled);
         if purge.erasures.is_empty() {
             shared.purge.files.fetch_max(position, SeqCst);
@@ -85,7 +99,10 @@ impl History {
             }
         }
         outcome?;
-        shared.purge.files.fetch_max(position, SeqCst);
+        if shared.purge.files.fetch_max(position, SeqCst) < position {
+            // A lost or partial write only repeats the check after the next start.
+            drop(fs::write(position_file, position.to_string()));
+        }
         Ok(())
     }
 
@@ -140,14 +157,20 @@ impl Inherited {
 
 struct Purge<'a> {
     shared: &'a Shared,
-    /// In log order.
+    /// In log order. Incomplete if there are more than [`LOOKUPS_MAX`].
     erasures: Vec<Erasure>,
     is_cancelled: &'a dyn Fn() -> bool,
 }
 
 impl<'a> Purge<'a> {
     fn new(shared: &'a Shared, after: u64, is_cancelled: &'a dyn Fn() -> bool) -> Self {
-        let erasures = shared.erasures.read().after(after).cloned().collect();
+        let erasures = shared
+            .erasures
+            .read()
+            .after(after)
+            .take(LOOKUPS_MAX + 1)
+            .cloned()
+            .collect();
         Self {
             shared,
             erasures,
@@ -167,13 +190,17 @@ impl<'a> Purge<'a> {
         // A flush that began before midnight still writes to yesterday's file.
         let is_open = self.shared.environment.now().millis() < period.end_day * DAY + WINDOW;
         let table = self.shared.table(part).filter(|_| is_open);
+        let _rollups =
+            matches!(part, Part::Samples | Part::Hourly).then(|| self.shared.rollup_lock.lock());
         let _guard = table.map(|table| table.flush_lock.lock());
         let mut position = u64::MAX;
         if let Some(first) = first {
             if table.is_some() && fs::metadata(&period.path)?.len() > OPEN_FILE_BYTES_MAX {
                 position = first - 1;
             } else {
-                self.rewrite(part, &period.path)?;
+                // A rollback does not shrink the write-ahead log.
+                self.rewrite(part, &period.path)
+                    .inspect_err(|_| drop(Partition::checkpoint(&period.path)))?;
             }
         }
 
@@ -185,6 +212,10 @@ impl<'a> Purge<'a> {
     /// Returns the number of the first erasure that has records in the file.
     fn first_stored(&self, part: Part, path: &Path) -> Result<Option<u64>, FileError> {
         let file = open(path)?;
+        if self.erasures.len() > LOOKUPS_MAX {
+            return self.scan(part, &file);
+        }
+
         let mut dictionary = file.dictionary.clone();
         for erasure in &self.erasures {
             self.ensure_running()?;
@@ -211,6 +242,26 @@ impl<'a> Purge<'a> {
         Ok(None)
     }
 
+    /// Like [`Self::first_stored`], at a cost that does not depend on the number of erasures.
+    fn scan(&self, part: Part, file: &Partition) -> Result<Option<u64>, FileError> {
+        let mut dictionary = file.dictionary.clone();
+        let cutoff = |device: &str| self.shared.cutoff(device).millis();
+        let mut first = None::<u64>;
+        for ids in steps() {
+            self.ensure_running()?;
+            file.rows(ids, |_, row| {
+                if erase_row(part, row, &mut dictionary, cutoff).as_deref() != Some(row) {
+                    let log = self.shared.erasures.read();
+                    let erasure = Row::decode(row).and_then(|row| log.latest(row.device));
+                    // A corrupt row can belong to any erasure.
+                    let number = erasure.map_or(1, |erasure| erasure.number);
+                    first = Some(first.map_or(number, |first| first.min(number)));
+                }
+            })?;
+        }
+        Ok(first)
+    }
+
     /// Rewrites a file in one transaction.
     fn rewrite(&self, part: Part, path: &Path) -> Result<(), FileError> {
         let Shared {
@@ -218,16 +269,18 @@ impl<'a> Purge<'a> {
             environment,
             ..
         } = self.shared;
-        config.check_space(environment.as_ref(), fs::metadata(path)?.len())?;
+        // New reports, and the archive's copy of a file, need space at the same time.
+        let margin = config.free_bytes_min / 4;
+        config.check_space(environment.as_ref(), 2 * fs::metadata(path)?.len() + margin)?;
         let mut target = Partition::begin_rewrite(path)?;
         let source = open(path)?;
         let cutoff = |device: &str| self.shared.cutoff(device).millis();
 
-        for step in 0..=(i64::MAX >> STEP_BITS) {
+        for ids in steps() {
             self.ensure_running()?;
-            let first = step << STEP_BITS;
+            config.check_space(environment.as_ref(), margin)?;
             let mut written = Ok(());
-            source.rows((first, first | ((1 << STEP_BITS) - 1)), |id, row| {
+            source.rows(ids, |id, row| {
                 if written.is_ok()
                     && let Some(row) = erase_row(part, row, &mut target.dictionary, cutoff)
                 {
@@ -247,6 +300,14 @@ impl<'a> Purge<'a> {
         }
         Ok(())
     }
+}
+
+/// Splits all row IDs into inclusive ranges.
+fn steps() -> impl Iterator<Item = (i64, i64)> {
+    (0..=(i64::MAX >> STEP_BITS)).map(|step| {
+        let first = step << STEP_BITS;
+        (first, first | ((1 << STEP_BITS) - 1))
+    })
 }
 
 fn open(path: &Path) -> Result<Partition, FileError> {

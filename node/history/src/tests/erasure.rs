@@ -212,3 +212,39 @@ fn devices_with_values_are_listed_in_pages_unless_they_are_erased() {
     }
     assert!(node.device_page(0, None).is_empty());
 }
+
+#[test]
+fn many_erasures_are_purged_by_a_scan_that_a_restart_does_not_repeat() {
+    let mut node = filled();
+    for (offset, device) in (1..).zip(["a", "b", "c", PATIENT]) {
+        node.erase(device, node.now() + offset);
+    }
+    assert_eq!(node.purge(), node.now() + 4);
+    assert!(!contains(&node.config.folder, PATIENT));
+
+    node.restart(|_| {});
+    node.history.purge(&|| panic!("no file is read")).unwrap();
+    assert_eq!(node.history.purged(), node.now() + 4);
+}
+
+#[test]
+fn a_rewrite_is_undone_when_the_disk_fills_up() {
+    let node = Fixture::new();
+    node.record_note(PATIENT, "fell");
+    node.set_time(START + HOUR);
+    node.erase(PATIENT, START + 1);
+
+    let steps = AtomicU64::new(0);
+    let outcome = node.history.purge(&|| {
+        if steps.fetch_add(1, Ordering::Relaxed) == 100 {
+            node.machine
+                .free
+                .store(node.config.free_bytes_min + 1, Ordering::Relaxed);
+        }
+        false
+    });
+    assert!(outcome.is_err() && contains(&node.config.folder, PATIENT));
+
+    node.machine.free.store(u64::MAX, Ordering::Relaxed);
+    assert_eq!(node.purge(), START + 1);
+}

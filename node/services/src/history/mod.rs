@@ -49,6 +49,7 @@ pub struct LocalHistory {
     inherited: Option<Arc<Inherited>>,
     archive: Option<Arc<Archive>>,
     clickhouse: Option<Arc<ClickHouse>>,
+    empty_log: erasure::EmptyLogFlag,
     readers: Arc<Semaphore>,
 }
 
@@ -92,6 +93,7 @@ impl LocalHistory {
             inherited,
             archive,
             clickhouse,
+            empty_log: erasure::EmptyLogFlag::new(data_dir),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         })
     }

@@ -57,6 +57,7 @@ impl Gathered {
 /// Runs the history queries of one request and tracks their gaps.
 pub struct HistoryReader<'a> {
     services: &'a Services,
+    has_loaded_erasures: bool,
     pub gaps: Gaps,
 }
 
@@ -64,6 +65,7 @@ impl<'a> HistoryReader<'a> {
     pub fn new(services: &'a Services) -> Self {
         Self {
             services,
+            has_loaded_erasures: false,
             gaps: Gaps::default(),
         }
     }
@@ -71,7 +73,11 @@ impl<'a> HistoryReader<'a> {
     /// Returns `None` if the result would be too large. The caller should split the query.
     pub async fn try_query(&mut self, query: Query) -> Result<Option<QueryResult>, ServiceError> {
         let is_series = matches!(query, Query::Series { .. });
-        let mut gathered = self.services.history.query(query).await?;
+        if !self.has_loaded_erasures {
+            Box::pin(self.services.history.erasures.load()).await?;
+            self.has_loaded_erasures = true;
+        }
+        let mut gathered = self.services.history.query_loaded(query).await?;
         self.gaps.truncated |= is_series && gathered.answer.cut.take().is_some();
         let numbers = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
         self.gaps.missing_nodes.extend(numbers(gathered.missing));
@@ -165,7 +171,15 @@ impl HistoryService {
     }
 
     /// Queries the embedded stores of all nodes, and ClickHouse.
-    pub fn query(&self, mut query: Query) -> BoxFuture<'_, Result<Gathered, ServiceError>> {
+    pub fn query(&self, query: Query) -> BoxFuture<'_, Result<Gathered, ServiceError>> {
+        Box::pin(async move {
+            Box::pin(self.erasures.load()).await?;
+            self.query_loaded(query).await
+        })
+    }
+
+    /// Like [`Self::query`], for a caller that has loaded the erasure log.
+    fn query_loaded(&self, mut query: Query) -> BoxFuture<'_, Result<Gathered, ServiceError>> {
         Box::pin(async move {
             Box::pin(self.erasures.restrict(&mut query)).await?;
             // The nodes go first. Otherwise, a spool that drains between the two reads would hide a gap.

@@ -675,7 +675,10 @@ fn the_erasure_requests_keep_their_encoding() {
         "2004016105",
     );
     assert_encoding(
-        &NodeRequest::Purged(GetPurged { origin: NodeId(2) }),
-        "2102",
+        &NodeRequest::Purged(GetPurged {
+            origin: NodeId(2),
+            covers_clickhouse: true,
+        }),
+        "210201",
     );
 }

@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Error, Result, ensure};
+use tokio::time::Instant;
 use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
 use umbel_core::{
     backoff::{Backoff, Jitter},
@@ -14,7 +15,7 @@ use umbel_core::{
 use umbel_history::{FilePath, Snapshot, archive::ClosedFile};
 
 use super::{Archive, bucket::Index};
-use crate::cluster::ClusterService;
+use crate::{cluster::ClusterService, history::erasure::PURGE_INTERVAL};
 
 /// A run without changes sends no request.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -24,12 +25,21 @@ const BACKOFF: Backoff = Backoff {
     max: Duration::from_mins(10),
     jitter: Jitter::None,
 };
+/// A healthy store purges within this time: the rest of the day, and one interval.
+const STORE_PURGE_TIMEOUT: Duration = Duration::from_hours(31);
+
+/// The last purge that downloaded a whole archive.
+struct FullPurge {
+    position: u64,
+    ended: Instant,
+}
 
 struct Uploader {
     cluster: ClusterService,
     archive: Arc<Archive>,
     /// The stored index of each archive that this node writes. A failure discards the entry.
     indexes: BTreeMap<NodeId, Index>,
+    full_purges: BTreeMap<NodeId, FullPurge>,
 }
 
 impl ClusterService {
@@ -39,6 +49,7 @@ impl ClusterService {
             cluster: self.clone(),
             archive: self.0.history.archive.clone()?,
             indexes: BTreeMap::new(),
+            full_purges: BTreeMap::new(),
         };
         let task = Task::new("history_archive")
             .every(INTERVAL)
@@ -61,7 +72,8 @@ impl Uploader {
                 let synced = self
                     .sync(origin, holder.is_some(), known.remove(&origin))
                     .await;
-                outcome = outcome.and(synced);
+                let purged = Box::pin(self.purge_without_store(origin, holder.is_some())).await;
+                outcome = outcome.and(synced).and(purged);
             }
         }
         outcome
@@ -94,20 +106,73 @@ impl Uploader {
             bucket.commit(&name, &mut index).await?;
         }
 
-        // Read the position before the files. An archive without a store keeps this node's pace.
-        let store = self.cluster.held_store(origin).await.map_err(Error::msg)?;
-        let store = store.or_else(|| self.cluster.0.history.store.clone());
-        let purged = store.map_or(0, |store| store.purged());
-        let local = if has_files {
-            self.upload_changes(origin, &name, &mut index).await?
-        } else {
-            BTreeMap::new()
+        if has_files {
+            // Read the position before the files.
+            let store = self.cluster.held_store(origin).await.map_err(Error::msg)?;
+            let store = store.or_else(|| self.cluster.0.history.store.clone());
+            let purged = store.map_or(0, |store| store.purged());
+            let local = self.upload_changes(origin, &name, &mut index).await?;
+            if index.purged.unwrap_or(0) < purged {
+                Box::pin(self.archive.purge(&name, &mut index, &local, purged)).await?;
+            }
+        }
+        self.archive
+            .purged
+            .lock()
+            .insert(origin, index.purged.unwrap_or(0));
+        self.indexes.insert(origin, index);
+        Ok(())
+    }
+
+    /// Purges all objects of an archive whose store is lost, or cannot purge or upload its files.
+    async fn purge_without_store(&mut self, origin: NodeId, has_files: bool) -> Result<()> {
+        let last = self.full_purges.get(&origin);
+        if last.is_some_and(|last| last.ended.elapsed() < PURGE_INTERVAL) {
+            return Ok(());
+        }
+        let done = last
+            .filter(|_| has_files)
+            .map_or(0, |last| last.position)
+            .max(self.archive.purged(origin));
+        let now = self.cluster.0.clock.shared();
+        let position = {
+            let log = self.cluster.0.fleet.erasures().read();
+            let oldest = log.after(done.max(log.progress().purged)).next();
+            let is_late =
+                oldest.is_some_and(|oldest| now.since(oldest.cutoff) > STORE_PURGE_TIMEOUT);
+            if log.progress().recorded <= done || (has_files && !is_late) {
+                return Ok(());
+            }
+            log.progress().recorded
+        };
+        let Some(name) = self
+            .cluster
+            .archive_name(origin)
+            .await
+            .map_err(Error::msg)?
+        else {
+            return Ok(());
         };
 
-        if index.purged.unwrap_or(0) < purged {
-            Box::pin(self.archive.purge(&name, &mut index, &local, purged)).await?;
-        }
-        self.archive.purged.lock().insert(origin, purged);
+        self.indexes.remove(&origin);
+        let mut index = self.archive.bucket.index(&name).await?;
+        self.archive.bucket.commit(&name, &mut index).await?;
+        // A store can still upload files with erased records, so its archive keeps its position.
+        let reached = if has_files {
+            index.purged.unwrap_or(0)
+        } else {
+            position
+        };
+        Box::pin(
+            self.archive
+                .purge(&name, &mut index, &BTreeMap::new(), reached),
+        )
+        .await?;
+
+        let ended = Instant::now();
+        self.full_purges
+            .insert(origin, FullPurge { position, ended });
+        self.archive.purged.lock().insert(origin, reached);
         self.indexes.insert(origin, index);
         Ok(())
     }

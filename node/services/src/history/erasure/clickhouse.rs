@@ -6,13 +6,13 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::time::Instant;
 use umbel_history::clickhouse::{RowReader, Statement, erase, put_text};
 
-use super::{Erasures, task::end_of_pause};
+use super::{Erasures, PURGE_INTERVAL, task::end_of_pause};
 use crate::history::clickhouse::ClickHouse;
 
-/// A mutation rewrites whole parts, so one covers the erasures of this period.
-const MUTATION_INTERVAL: Duration = Duration::from_hours(6);
 /// A parameter has at most 128 KiB.
 const DEVICES_PER_MUTATION: usize = 500;
+/// Further mutations wait until those for this many devices have finished.
+const DEVICES_PER_RUN: usize = 10 * DEVICES_PER_MUTATION;
 const PAGE: u64 = 10_000;
 const MALFORMED: &str = "ClickHouse sent a malformed row";
 
@@ -27,10 +27,18 @@ impl Erasures {
 
     /// Like [`Self::publish`], for the erasures that this node already knows.
     pub(super) async fn publish_copy(&self, clickhouse: &ClickHouse) -> Result<()> {
+        let after = self
+            .published
+            .load(SeqCst)
+            .max(self.log().progress().purged);
+        self.publish_after(clickhouse, after).await
+    }
+
+    async fn publish_after(&self, clickhouse: &ClickHouse, after: u64) -> Result<()> {
         let mut rows = Vec::new();
         let position = {
             let log = self.log();
-            for erasure in log.after(self.published.load(SeqCst).max(log.progress().purged)) {
+            for erasure in log.after(after) {
                 put_text(&mut rows, erasure.device.as_str());
                 rows.extend(erasure.cutoff.millis().to_le_bytes());
             }
@@ -67,11 +75,12 @@ pub(super) struct ClickHousePurge {
 
 impl ClickHousePurge {
     /// Starts mutations if they are due. Returns the position in the log up to which no replica has
-    /// erased rows, or 0 if that is unknown.
+    /// erased rows, or 0 if that is unknown. Checks the erasures after position `after`.
     pub(super) async fn run(
         &mut self,
         erasures: &Erasures,
         clickhouse: &ClickHouse,
+        after: u64,
     ) -> Result<u64> {
         let recorded = erasures.log().progress().recorded;
         erasures.publish_copy(clickhouse).await?;
@@ -80,15 +89,24 @@ impl ClickHousePurge {
             return Ok(0);
         }
 
+        let purged = erasures.log().progress().purged;
+        if after < purged {
+            // A restored or newly configured database can lack the cutoffs of purged erasures.
+            erasures.publish_after(clickhouse, after).await?;
+        }
         let pending = read_pending(clickhouse).await?;
         self.next_check = Some(end_of_pause(began, Duration::ZERO));
         if !pending.is_empty() && Some(began) >= self.next_mutation {
+            // Set this first, because a failure can leave some mutations running.
+            self.next_mutation = Some(began + PURGE_INTERVAL);
             start_mutations(clickhouse, &pending).await?;
-            self.next_mutation = Some(began + MUTATION_INTERVAL);
+            if pending.len() > DEVICES_PER_RUN {
+                self.next_mutation = None;
+            }
         }
 
         let log = erasures.log();
-        let mut unpurged = log.after(log.progress().purged);
+        let mut unpurged = log.after(after);
         let first = unpurged.find(|erasure| pending.contains_key(erasure.device.as_str()));
         Ok(first.map_or(recorded, |erasure| recorded.min(erasure.number - 1)))
     }
@@ -134,8 +152,12 @@ async fn read_pending(clickhouse: &ClickHouse) -> Result<BTreeMap<String, u64>> 
 }
 
 async fn start_mutations(clickhouse: &ClickHouse, pending: &BTreeMap<String, u64>) -> Result<()> {
-    let devices: Vec<_> = pending.keys().map(String::as_str).collect();
-    let cutoffs: Vec<_> = pending.values().copied().collect();
+    let devices: Vec<_> = pending
+        .keys()
+        .take(DEVICES_PER_RUN)
+        .map(String::as_str)
+        .collect();
+    let cutoffs: Vec<_> = pending.values().take(DEVICES_PER_RUN).copied().collect();
     let batches = devices
         .chunks(DEVICES_PER_MUTATION)
         .zip(cutoffs.chunks(DEVICES_PER_MUTATION));

@@ -5,6 +5,7 @@
 //! ClickHouse, and marks the entry as purged when all nodes have finished.
 
 mod clickhouse;
+mod empty_flag;
 pub(crate) mod rpc;
 mod task;
 
@@ -16,15 +17,17 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::RwLockReadGuard;
+use futures_util::future::join3;
+use parking_lot::{Mutex, RwLockReadGuard};
 use tokio::{
     sync::Notify,
-    time::{sleep, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 use umbel_actors::{FleetRouter, Refused};
 use umbel_core::{ids::DeviceId, streams::ErasureLog, time::Timestamp};
 use umbel_history::{Devices, Query};
 
+pub(crate) use self::empty_flag::EmptyLogFlag;
 use self::rpc::AnnounceErasure;
 use crate::{
     cluster::ClusterService,
@@ -37,6 +40,10 @@ const ERASURES_MAX: usize = 200_000;
 const CLOCK_MARGIN: Duration = Duration::from_millis(50);
 /// Timeout of the steps that a request can continue without.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a timeout, queries do not contact the owner of the log for this time.
+const LOAD_BACKOFF: Duration = Duration::from_secs(10);
+/// A purge rewrites whole files or parts, so one covers the erasures of this period.
+pub(super) const PURGE_INTERVAL: Duration = Duration::from_hours(6);
 
 #[derive(Clone, Copy, Debug)]
 pub struct ErasureStatus {
@@ -51,6 +58,7 @@ pub struct Erasures {
     fleet: FleetRouter,
     /// This node has read the log from its owner at least once.
     is_loaded: AtomicBool,
+    next_load: Mutex<Instant>,
     /// The position up to which this node has copied the log to ClickHouse.
     published: AtomicU64,
     wake: Arc<Notify>,
@@ -62,6 +70,7 @@ impl Erasures {
             cluster,
             fleet,
             is_loaded: AtomicBool::new(false),
+            next_load: Mutex::new(Instant::now()),
             published: AtomicU64::new(0),
             wake: Arc::default(),
         }
@@ -78,7 +87,7 @@ impl Erasures {
         self.refresh().await?;
         if self.log().count() >= ERASURES_MAX {
             return conflict(&format!(
-                "the cluster has reached its limit of {ERASURES_MAX} erasures in 30 days: retry when older ones have expired"
+                "the cluster has reached its limit of {ERASURES_MAX} recent erasures: retry when older ones are purged"
             ));
         }
         Ok(())
@@ -89,20 +98,30 @@ impl Erasures {
     pub async fn erase(&self, device: &DeviceId) -> Result<ErasureStatus, ServiceError> {
         self.ensure_available().await?;
         let cutoff = self.cluster.0.clock.shared() + CLOCK_MARGIN;
+        // A report that follows the response must arrive after the cutoff on every node.
+        let respond_at = Instant::now() + 2 * CLOCK_MARGIN;
         let erasure = self.fleet.record_erasure(device, cutoff).await?;
 
         // Nodes that miss this read the log with their next query or run of the task.
         let announcement = AnnounceErasure(erasure.clone());
-        self.cluster.call_all(announcement, STEP_TIMEOUT).await;
-        self.fleet.clear_erased_device(erasure).await?;
-        if self.refresh().await.is_ok() {
-            // This hides the data in the SQL views. The task retries after a failure.
-            drop(self.publish_if_configured().await);
-        }
+        let announce = self.cluster.call_all(announcement, STEP_TIMEOUT);
+        let cutoff = erasure.cutoff;
+        // The task repeats these two steps after a failure.
+        let clear = self.fleet.clear_erased_device(erasure);
+        let hide_in_views = async {
+            if self.cluster.0.history.clickhouse().is_some() && self.refresh().await.is_ok() {
+                drop(self.publish_if_configured().await);
+            }
+        };
+        let (_, cleared, ()) = Box::pin(join3(announce, clear, hide_in_views)).await;
+        cleared?;
+        sleep_until(respond_at).await;
 
-        // A report that follows the response must arrive after the cutoff on every node.
-        sleep(2 * CLOCK_MARGIN).await;
-        self.wake.notify_one();
+        // With other pending erasures, the purge is already running or paused.
+        let log = self.log();
+        if log.after(log.progress().purged).nth(1).is_none() {
+            self.wake.notify_one();
+        }
         Ok(ErasureStatus {
             cutoff,
             is_purged: false,
@@ -121,14 +140,41 @@ impl Erasures {
         }))
     }
 
-    /// Excludes erased data from a query. While the log has no owner, this node's copy applies.
-    pub(crate) async fn restrict(&self, query: &mut Query) -> Result<(), ServiceError> {
-        if !matches!(timeout(STEP_TIMEOUT, self.refresh()).await, Ok(Ok(()))) {
-            let loaded = self.fleet.local().load_local_erasures();
-            if self.is_supported() && !self.is_loaded.load(SeqCst) {
-                loaded?;
+    /// Updates this node's copy of the log for a request. Without an owner, a stale copy applies.
+    pub(crate) async fn load(&self) -> Result<(), ServiceError> {
+        let next_load = *self.next_load.lock();
+        if self.is_supported() && Instant::now() >= next_load {
+            match timeout(STEP_TIMEOUT, self.refresh()).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(_)) => {},
+                Err(_late) => *self.next_load.lock() = Instant::now() + LOAD_BACKOFF,
             }
         }
+
+        if let Err(error) = self.fleet.local().load_local_erasures()
+            && self.is_supported()
+            && !self.is_loaded.load(SeqCst)
+            && !self.cluster.0.history.empty_log.is_set().await
+        {
+            return Err(error.into());
+        }
+        Ok(())
+    }
+
+    /// Stores for the next start whether the log is empty. A node with a replica reads that instead.
+    async fn update_empty_flag(&self, has_replica: bool) {
+        let is_empty = self.log().count() == 0;
+        if is_empty && !self.is_loaded.load(SeqCst) {
+            return;
+        }
+        let flag = &self.cluster.0.history.empty_log;
+        if let Err(error) = flag.set(is_empty && !has_replica).await {
+            tracing::warn!(%error, "cannot update the file `no-erasures` in the data directory");
+        }
+    }
+
+    /// Excludes erased data from a query. Call [`Self::load`] first.
+    pub(crate) async fn restrict(&self, query: &mut Query) -> Result<(), ServiceError> {
         query.exclude_erased(&self.log());
 
         // These queries name no devices, so ClickHouse needs the cutoffs in its table.

@@ -14,6 +14,8 @@ impl NodeRpc for AnnounceErasure {
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         cluster.0.fleet.erasures().write().insert(self.0);
+        let unset = cluster.0.history.empty_log.set(false).await;
+        unset.map_err(|error| error.to_string())?;
         Ok(true)
     }
 }
@@ -23,6 +25,8 @@ impl NodeRpc for AnnounceErasure {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct GetPurged {
     pub(crate) origin: NodeId,
+    /// The caller purges ClickHouse. Nodes can differ during a change of the configuration.
+    pub(crate) covers_clickhouse: bool,
 }
 
 impl NodeRpc for GetPurged {
@@ -32,7 +36,11 @@ impl NodeRpc for GetPurged {
         let history = &cluster.0.history;
         let is_responsible = cluster.history_maintainer(self.origin) == Some(cluster.0.nodes.me());
         // A spool can hold erased reports.
-        if !is_responsible || history.clickhouse().is_some_and(|it| it.has_backlog()) {
+        if !is_responsible
+            || history
+                .clickhouse()
+                .is_some_and(|it| it.has_backlog() || !self.covers_clickhouse)
+        {
             return Ok(0);
         }
 

@@ -4,27 +4,42 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use anyhow::{Error, Result, ensure};
 use futures_util::future::join_all;
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, timeout},
+};
 use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
 use umbel_core::ids::NodeId;
 
-use super::{Erasures, STEP_TIMEOUT, clickhouse::ClickHousePurge, rpc::GetPurged};
+use super::{
+    ERASURES_MAX, Erasures, PURGE_INTERVAL, STEP_TIMEOUT, clickhouse::ClickHousePurge,
+    rpc::GetPurged,
+};
 
 const INTERVAL: Duration = Duration::from_secs(10);
-/// A purge rewrites and uploads whole files, so the pause after it collects further erasures.
-const PAUSE_MIN: Duration = Duration::from_mins(5);
-const PAUSE_MAX: Duration = Duration::from_hours(6);
+const RETRY_PAUSE: Duration = Duration::from_mins(5);
+const CLEARS_PER_RUN: usize = 256;
 /// The ratio of a pause to the work before it.
 const PAUSE_FACTOR: u32 = 20;
 /// The manual promises this time. The task fails while an older erasure is pending.
 const DEADLINE: Duration = Duration::from_hours(48);
 const RETENTION: Duration = Duration::from_hours(30 * 24);
+/// Applies while the log is nearly full. It outlasts delayed reports and cached archive files.
+const RETENTION_MIN: Duration = Duration::from_hours(1);
 /// Entries expire in batches, because each expiry is a mutation in ClickHouse.
 const EXPIRY_BATCH: Duration = Duration::from_hours(24);
 
 struct Purger {
     erasures: Arc<Erasures>,
     next_purge: Instant,
+    /// A failed purge can repeat from this time, while the log is still at `attempted`.
+    next_retry: Instant,
+    attempted: u64,
+    /// The position up to which the devices' shards have confirmed the erasures.
+    cleared: u64,
+    next_expiry: Instant,
+    /// Has its own pauses, so that pending erasures do not delay the expiry.
+    recheck: ClickHousePurge,
     /// The result of the last purge. The task keeps failing during the pause, so that its alert fires.
     outcome: Result<(), String>,
     clickhouse: ClickHousePurge,
@@ -35,6 +50,11 @@ impl Erasures {
         let purger = Purger {
             erasures: Arc::clone(self),
             next_purge: Instant::now(),
+            next_retry: Instant::now(),
+            attempted: 0,
+            cleared: 0,
+            next_expiry: Instant::now(),
+            recheck: ClickHousePurge::default(),
             outcome: Ok(()),
             clickhouse: ClickHousePurge::default(),
         };
@@ -47,7 +67,7 @@ impl Erasures {
 
 /// Returns the earliest time to repeat work that has just ended.
 pub(super) fn end_of_pause(began: Instant, pause_min: Duration) -> Instant {
-    Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(pause_min, PAUSE_MAX)
+    Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(pause_min, PURGE_INTERVAL)
 }
 
 impl Purger {
@@ -58,14 +78,22 @@ impl Purger {
         }
         if let Err(error) = erasures.refresh().await {
             // Other alerts report a shard without an owner.
-            let has_replica = erasures.fleet.local().load_local_erasures().is_ok();
-            tracing::debug!(%error, has_replica, "cannot read the erasure log from its owner");
+            tracing::debug!(%error, "cannot read the erasure log from its owner");
         }
+        let has_replica = erasures.fleet.local().load_local_erasures().is_ok();
+        erasures.update_empty_flag(has_replica).await;
         if erasures.log().count() == 0 {
             return Ok(Next::Scheduled);
         }
 
-        if Instant::now() >= self.next_purge {
+        let is_retry =
+            self.outcome.is_err() && self.attempted == erasures.log().progress().recorded;
+        let due = if is_retry {
+            self.next_retry
+        } else {
+            self.next_purge
+        };
+        if Instant::now() >= due {
             self.outcome = self.purge_stores().await;
         }
         let mut outcome = self.outcome.clone().map_err(Error::msg);
@@ -82,7 +110,8 @@ impl Purger {
     async fn purge_stores(&mut self) -> Result<(), String> {
         let cluster = &self.erasures.cluster;
         let map = cluster.0.control_plane.map();
-        let recorded = self.erasures.log().progress().recorded;
+        let progress = self.erasures.log().progress();
+        let recorded = progress.recorded;
         let began = Instant::now();
         // Dropped with this future, so that a long purge does not delay a shutdown.
         let running = Arc::new(());
@@ -97,7 +126,12 @@ impl Purger {
             let purged = spawn_blocking(move || store.purge(&|| running.strong_count() == 0)).await;
             let purged = purged.unwrap_or_else(|panic| Err(panic.into()));
             outcome = outcome.and(purged);
-            self.next_purge = end_of_pause(began, PAUSE_MIN);
+            self.attempted = recorded;
+            self.next_retry = end_of_pause(began, RETRY_PAUSE);
+            // The check of old erasures after a start must not delay the next one.
+            if progress.purged < recorded {
+                self.next_purge = Instant::now() + PURGE_INTERVAL;
+            }
         }
         outcome.map_err(|error| error.to_string())
     }
@@ -110,15 +144,19 @@ impl Purger {
             return Ok(());
         }
 
-        // The nodes come first, because their spools deliver to ClickHouse.
-        let mut purged = progress.recorded;
+        self.cleared = clear_devices(erasures, self.cleared.max(progress.purged)).await;
+        let mut purged = progress.recorded.min(self.cleared);
         let mut unfinished = BTreeSet::new();
+        unfinished.extend((purged < progress.recorded).then(|| "a device's shard".to_owned()));
+
+        // The nodes come first, because their spools deliver to ClickHouse.
         for (node, position) in collect_positions(erasures).await {
             purged = purged.min(position);
             unfinished.extend((position < progress.recorded).then(|| format!("node {node}")));
         }
         if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
-            let position = Box::pin(self.clickhouse.run(erasures, clickhouse)).await?;
+            let position =
+                Box::pin(self.clickhouse.run(erasures, clickhouse, progress.purged)).await?;
             purged = purged.min(position);
             unfinished.extend((position < progress.recorded).then(|| "ClickHouse".to_owned()));
         }
@@ -141,7 +179,10 @@ impl Purger {
     }
 
     /// Deletes old entries, because they contain device IDs.
-    async fn expire(&self) -> Result<()> {
+    async fn expire(&mut self) -> Result<()> {
+        if Instant::now() < self.next_expiry {
+            return Ok(());
+        }
         let erasures = self.erasures.as_ref();
         let now = erasures.cluster.0.clock.shared();
         let last_older_than = |age: Duration| {
@@ -152,17 +193,65 @@ impl Purger {
                 .take_while(|one| one.number <= purged && now.since(one.cutoff) > age);
             old.last().map(|erasure| erasure.number)
         };
-        let expired =
-            last_older_than(RETENTION + EXPIRY_BATCH).and_then(|_| last_older_than(RETENTION));
+        let is_nearly_full = erasures.log().count() > ERASURES_MAX / 4 * 3;
+        let expired = if is_nearly_full {
+            last_older_than(RETENTION_MIN)
+        } else {
+            last_older_than(RETENTION + EXPIRY_BATCH).and_then(|_| last_older_than(RETENTION))
+        };
         let Some(expired) = expired else {
             return Ok(());
         };
 
         if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
+            // A late insert or a restore can have brought rows back, which only the log hides.
+            if Box::pin(self.recheck.run(erasures, clickhouse, 0)).await? < expired {
+                self.next_expiry = Instant::now() + RETRY_PAUSE;
+                return Ok(());
+            }
             Box::pin(erasures.unpublish(clickhouse, expired)).await?;
         }
-        Ok(erasures.fleet.advance_erasures(0, expired).await?)
+
+        self.next_expiry = Instant::now() + RETRY_PAUSE;
+        // Each call deletes one page.
+        loop {
+            let before = erasures.log().progress().expired;
+            erasures.fleet.advance_erasures(0, expired).await?;
+            erasures.refresh().await?;
+            if erasures.log().progress().expired == before {
+                return Ok(());
+            }
+        }
     }
+}
+
+/// Repeats the clear for a page of erasures, because a request can end right after its log entry.
+/// Returns the position up to which all devices are cleared.
+async fn clear_devices(erasures: &Erasures, after: u64) -> u64 {
+    let recorded = erasures.log().progress().recorded;
+    let page: Vec<_> = erasures
+        .log()
+        .after(after)
+        .take(CLEARS_PER_RUN)
+        .cloned()
+        .collect();
+    let end = page
+        .get(CLEARS_PER_RUN - 1)
+        .map_or(recorded, |last| last.number.min(recorded));
+
+    let mut calls = Vec::new();
+    for erasure in page {
+        calls.push(async move {
+            let before = erasure.number - 1;
+            let cleared = timeout(INTERVAL, erasures.fleet.clear_erased_device(erasure)).await;
+            if matches!(cleared, Ok(Ok(()))) {
+                end
+            } else {
+                before
+            }
+        });
+    }
+    join_all(calls).await.into_iter().fold(end, u64::min)
 }
 
 /// Returns the purged position of each history with the node that maintains it. The position is 0
@@ -175,7 +264,11 @@ async fn collect_positions(erasures: &Erasures) -> Vec<(NodeId, u64)> {
         if node.profile.roles.shards {
             let maintainer = cluster.history_maintainer(origin).unwrap_or(origin);
             calls.push(async move {
-                let position = cluster.call(maintainer, GetPurged { origin }, STEP_TIMEOUT);
+                let request = GetPurged {
+                    origin,
+                    covers_clickhouse: cluster.0.history.clickhouse().is_some(),
+                };
+                let position = cluster.call(maintainer, request, STEP_TIMEOUT);
                 (maintainer, position.await.unwrap_or(0))
             });
         }
