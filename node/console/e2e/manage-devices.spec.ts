@@ -132,6 +132,9 @@ test('an added device connects with its download, and is disconnected, blocked a
   await expect(page).toHaveURL('/devices');
   await expect(shell(folder, 'sh mosquitto.sh')).rejects.toThrow();
   await expect.poll(() => gates(api)).toEqual(['gate-old']);
+
+  await page.goto('/devices/gate:7');
+  await expect(page.getByText(/history erased .*, purge (pending|complete)/)).toBeVisible();
 });
 
 test('an edit keeps the other fields, and does not overwrite a concurrent change', async ({ page, api }) => {

@@ -45,6 +45,16 @@ impl AuditAction {
             AuditRule::ByMethod { kind } => (kind, verb_of(method)?, None),
             AuditRule::Provisioning(door) => ("device", door.verb(), Some(door)),
         };
+        let is_set = |flag: &str| {
+            form_urlencoded::parse(query.as_bytes())
+                .any(|(name, value)| name == flag && value == "true")
+        };
+        // After a restore, the operator needs the list of erasures to repeat.
+        let verb = match (kind, verb) {
+            ("device", "delete") if is_set("history") => "delete-and-erase-history",
+            _ => verb,
+        };
+
         let text = |(_, value): &(&str, &str)| (*value).to_owned();
         // For login sessions and certificates, `id` is not a device ID.
         let is_of_device = !["session", "certificate", "attachment"].contains(&kind);
@@ -65,9 +75,7 @@ impl AuditAction {
             door,
             name,
             device,
-            is_trial: door.is_none()
-                && form_urlencoded::parse(query.as_bytes())
-                    .any(|(name, value)| name == "dry_run" && value == "true"),
+            is_trial: door.is_none() && is_set("dry_run"),
         })
     }
 
@@ -141,6 +149,17 @@ mod tests {
         let trial = if act.is_trial { " (trial)" } else { "" };
         let (name, device) = (text(act.name), text(act.device));
         Some(format!("{} {} {name} {device}{trial}", act.verb, act.kind))
+    }
+
+    #[test]
+    fn a_deletion_that_erases_history_has_its_own_verb() {
+        let action = act(
+            "DELETE",
+            "/api/v1/devices/{id}",
+            &[("id", "a")],
+            "history=true",
+        );
+        assert_eq!(action.unwrap(), "delete-and-erase-history device a a");
     }
 
     #[test]

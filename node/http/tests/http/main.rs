@@ -26,6 +26,7 @@ mod api_shadows;
 mod aws;
 mod bounds;
 mod console;
+mod erasure;
 mod form_hints;
 mod guard;
 mod node;

@@ -30,7 +30,7 @@
   const forbidden = untrack(() => ids.length - targets.length);
   const offered = options.filter((option) => {
     const allowed = new Set(permissions.devices(...option.permission));
-    return targets.every((id) => allowed.has(id));
+    return targets.every((id) => allowed.has(id)) && (option.isAllowed?.() ?? true);
   });
   const only = targets.length === 1 ? targets[0] : undefined;
   const subject = only ?? plural(targets.length, 'device');

@@ -1,5 +1,6 @@
 /** The operations that a device's page and a selection of devices have in common. */
 import { api, ok, optional, raw, type Schemas } from '../api';
+import { session } from '../session.svelte';
 import type { Permission } from './permissions';
 import { patchDevice } from './registry';
 
@@ -8,10 +9,12 @@ export interface Operation {
   /** The label in the past tense. */
   done: string;
   permission: Permission;
+  /** A condition in addition to the permission. */
+  isAllowed?: () => boolean;
   effect: string;
   isIrreversible?: boolean;
   /** Checkboxes, each with its own permission. */
-  options?: { name: string; label: string; permission: Permission }[];
+  options?: { name: string; label: string; permission: Permission; isAllowed?: () => boolean }[];
   /** Resolves to a reason if there was nothing to do. */
   run: (id: string, input: { options: string[]; patch?: object }) => Promise<string | undefined>;
 }
@@ -73,9 +76,12 @@ export const UNBLOCK: Operation = {
   },
 };
 
+const mayErase = () => ['devices', 'shadows'].every((area) => session.scope(area, 'delete') === '*');
+
 export const ERASE: Operation = {
   label: 'Erase history',
   done: 'Erased the history of',
+  isAllowed: mayErase,
   permission: ['devices', 'delete'],
   effect:
     'Umbel erases the samples, the timeline, the latest values and the shadow history. This cannot be undone. ' +
@@ -99,7 +105,7 @@ export const DELETE: Operation = {
     { name: 'revoke', label: 'Also revoke recorded certificates', permission: ['certificates', 'write'] },
     { name: 'shadows', label: 'Also delete shadows', permission: ['shadows', 'delete'] },
     { name: 'retained', label: 'Also delete retained messages', permission: ['clients', 'write'] },
-    { name: 'history', label: 'Also erase history', permission: ['shadows', 'delete'] },
+    { name: 'history', label: 'Also erase history', permission: ['shadows', 'delete'], isAllowed: mayErase },
   ],
   async run(id, { options }) {
     // Revoking comes first, so that the device cannot reconnect in between. 404 means that it has no certificate.

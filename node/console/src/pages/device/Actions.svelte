@@ -18,7 +18,7 @@
   const isConnected = $derived(Boolean(device.session) && device.state !== 'offline');
   const offered = $derived(
     [EDIT, ...(isConnected ? [DISCONNECT] : []), device.blocked_until ? UNBLOCK : BLOCK, ERASE, DELETE].filter(
-      ({ permission }) => permissions.may(...permission),
+      ({ permission, isAllowed }) => permissions.may(...permission) && (isAllowed?.() ?? true),
     ),
   );
 </script>

@@ -11,6 +11,7 @@
   import Certificates from './Certificates.svelte';
   import Commands from './Commands.svelte';
   import Details from './Details.svelte';
+  import ErasureStatus from './ErasureStatus.svelte';
   import Readings from './Readings.svelte';
   import ConfigurationStatus from './ConfigurationStatus.svelte';
   import Summary from './Summary.svelte';
@@ -48,6 +49,7 @@
       {/if}
       {#if device.value.maintenance}<span class="chip info">in maintenance</span>{/if}
     {/if}
+    {#key id}<ErasureStatus {id} />{/key}
   {/snippet}
   {#snippet actions()}
     {#if device.value}<Actions device={device.value} {permissions} onchange={device.reload} />{/if}

@@ -24,7 +24,7 @@
 {#if ids.length > 0}
   <section class="row" aria-label="Selection">
     <strong role="status">{count(ids.length)} selected{selection.isFull ? ' (the maximum)' : ''}</strong>
-    {#each OPERATIONS.filter(({ permission }) => permissions.may(...permission)) as operation (operation)}
+    {#each OPERATIONS.filter(({ permission, isAllowed }) => permissions.may(...permission) && (isAllowed?.() ?? true)) as operation (operation)}
       <Button small variant={operation.isIrreversible ? 'danger' : 'plain'} onclick={() => (chosen = operation)}>
         {operation.label}…
       </Button>

@@ -333,7 +333,8 @@ pub(super) async fn delete(
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
     if query.history {
-        erasure::authorize(&context, &auth, &id).await?;
+        erasure::authorize(&auth)?;
+        context.services.history.erasures.ensure_available().await?;
     }
 
     let with_leftovers = with_shadows || with_retained || query.history;

@@ -3,10 +3,10 @@
 use axum::{Extension, Json, extract::State, http::StatusCode};
 use serde::Serialize;
 use umbel_core::{
-    access::{Area, Verb},
+    access::{AccessScope, Area, Verb},
     ids::DeviceId,
 };
-use umbel_services::{access::Grantor, history::ErasureStatus, time::Moment};
+use umbel_services::{history::ErasureStatus, time::Moment};
 use utoipa::ToSchema;
 
 use super::targets::Subject;
@@ -44,8 +44,8 @@ impl HistoryErasure {
 /// Erase the history of a device.
 ///
 /// Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
-/// the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller also needs permission to delete
-/// the device's shadows. Sinks and backups keep their copies.
+/// the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
+/// all devices and all shadows. Sinks and backups keep their copies.
 #[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}/history",
@@ -61,7 +61,7 @@ pub(super) async fn erase(
     Extension(auth): Extension<AuthContext>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
 ) -> Result<(StatusCode, Json<HistoryErasure>), Problem> {
-    authorize(&context, &auth, &id).await?;
+    authorize(&auth)?;
 
     let status = Box::pin(context.services.history.erasures.erase(&id)).await?;
     Ok((StatusCode::ACCEPTED, Json(HistoryErasure::new(id, status))))
@@ -100,12 +100,8 @@ pub(super) async fn status(
     Ok(Json(HistoryErasure::new(subject.id, status)))
 }
 
-/// Checks the conditions for an erasure, other than the permission to delete the device.
-pub(in crate::api) async fn authorize(
-    context: &Context,
-    auth: &AuthContext,
-    id: &DeviceId,
-) -> Result<(), Problem> {
+/// Rejects a caller with a device scope, because the ID can have history from outside that scope.
+pub(in crate::api) fn authorize(auth: &AuthContext) -> Result<(), Problem> {
     let forbidden = |detail: &str| Err(Problem::new(Kind::Forbidden).with_detail(detail));
     // Unlike an erasure, a deletion is open to other machines on a listener without TLS.
     if auth.is_far {
@@ -113,12 +109,12 @@ pub(in crate::api) async fn authorize(
             "this listener has no TLS: to erase history from another machine, use HTTPS",
         );
     }
-    let grantor = Grantor::new(&context.services, &auth.principal.rights);
-    if !grantor
-        .has_permission(id, Area::Shadows, Verb::Delete)
-        .await?
-    {
-        return forbidden("erasing history needs permission to delete this device's shadows");
+    for area in [Area::Devices, Area::Shadows] {
+        if auth.principal.rights.scope(area, Verb::Delete) != AccessScope::Everything {
+            return forbidden(
+                "erasing history needs permission to delete all devices and all shadows, because it includes earlier devices with this ID",
+            );
+        }
     }
-    Ok(context.services.history.erasures.ensure_available().await?)
+    Ok(())
 }

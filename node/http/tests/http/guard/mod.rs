@@ -543,3 +543,15 @@ async fn only_its_author_can_undo_the_first_change_inside_a_scope() {
         assert_eq!(undo.status, status);
     }
 }
+
+#[tokio::test]
+async fn a_scoped_user_may_delete_a_device_but_not_erase_its_history() {
+    let api = SecureApi::new().await;
+    api.node.add_device("lamp", r#"{"site":"hq"}"#).await;
+    let token = api.people.token("hq", hq_operator());
+    for (suffix, status) in [("/history", 403), ("?history=true", 403), ("", 204)] {
+        let uri = format!("/api/v1/devices/lamp{suffix}");
+        let response = send_request(&api, "DELETE", &uri, &[(token.0, token.1.as_str())], "").await;
+        assert_eq!(response.status, status, "{uri}");
+    }
+}
