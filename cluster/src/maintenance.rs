@@ -231,7 +231,8 @@ impl MaintenanceTask {
             .saturating_sub(progress.snapshot.unwrap_or(0));
         let is_due_at = |size| policy.is_due(fresh_entries, progress.fresh_bytes, size);
         // The size is read from the disk only if it can change the result.
-        let due = (wanted && fresh_entries > policy.tail_entries)
+        let due = group.take_snapshot_request()
+            || (wanted && fresh_entries > policy.tail_entries)
             || (is_due_at(0) && is_due_at(group.snapshot_bytes().await));
         due && !group.is_quarantined()
             && self

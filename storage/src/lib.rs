@@ -22,6 +22,8 @@ pub mod space;
 pub mod state;
 pub mod store;
 pub mod table;
+#[cfg(test)]
+mod test_files;
 pub mod versions;
 
 pub use ledger::{Ledger, ProposeError, Receipt};

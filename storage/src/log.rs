@@ -156,6 +156,12 @@ pub trait GroupLog: Send + Sync + 'static {
     /// such as a saturated CPU, the log syncs less often.
     fn observe_commit(&self, _latency: Duration) {}
 
+    /// Removes the bytes of purged entries from the files. Slow: copies all other entries. Requests
+    /// continue meanwhile. A log without files has nothing to do.
+    fn rewrite(&self) -> Result<(), LogError> {
+        Ok(())
+    }
+
     /// Groups that hold back disk space and should snapshot and purge.
     fn groups_to_purge(&self) -> Vec<GroupId>;
 }

@@ -221,6 +221,16 @@ impl DiskSpace {
         self.admits(WritePurpose::Maintenance) && left() >= self.reserve_bytes / 4
     }
 
+    /// Returns `true` if an optional write of `bytes` stays above the levels at which the history
+    /// and the attachments reject writes or delete files.
+    pub(crate) fn has_spare(&self, bytes: u64) -> bool {
+        let margin = self
+            .reserve_bytes
+            .saturating_mul(2)
+            .saturating_add(256 << 20);
+        self.fits(bytes.saturating_add(margin))
+    }
+
     /// Records that the OS rejected a write, which overrides the probe.
     pub fn record_rejected_write(&self, error: &dyn fmt::Display) {
         self.refusals.fetch_add(1, Ordering::Relaxed);

@@ -218,6 +218,12 @@ pub trait State: Send + Sync + 'static {
     /// `true` when a pass over all shards completes.
     fn scrub(&self, rows_max: usize) -> bool;
 
+    /// Removes the bytes of deleted rows from all files except the latest snapshots. Slow: copies
+    /// all rows. Other calls continue meanwhile. A store without files has nothing to do.
+    fn rewrite(&self, _is_cancelled: &dyn Fn() -> bool) -> Result<(), StateError> {
+        Ok(())
+    }
+
     /// Bytes on disk (or in memory).
     fn size_bytes(&self) -> u64;
 }

@@ -13,6 +13,7 @@ mod open;
 mod pinned;
 mod progress;
 mod resume;
+mod rewrite;
 mod rows;
 mod shard;
 mod snapshots;
@@ -26,7 +27,7 @@ use std::{
     },
 };
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use umbel_core::ids::ShardId;
 
 use self::{
@@ -77,6 +78,9 @@ pub struct StateStore {
     space: Arc<DiskSpace>,
     /// `None` while the store is being reopened.
     rows: RwLock<Option<Rows>>,
+    /// Makes calls wait instead of fail while a rewrite replaces `rows`. Locked before `rows`.
+    switching: RwLock<()>,
+    rewriting: Mutex<()>,
     /// By number; the last one is [`ShardId::META`].
     shards: Vec<Shard>,
     snapshots: Snapshots,
@@ -112,6 +116,8 @@ impl StateStore {
             options: options.clone(),
             space,
             rows: RwLock::new(Some(rows)),
+            switching: RwLock::new(()),
+            rewriting: Mutex::new(()),
             shards,
             snapshots,
             scrubbing: AtomicUsize::new(0),
@@ -156,6 +162,7 @@ impl StateStore {
         id: ShardId,
         call: impl FnOnce(&Rows) -> Result<T, RowError>,
     ) -> Result<T, StateError> {
+        let _switching = self.switching.read_recursive();
         // Do not block: reopening can be slow, so report a full disk instead.
         let rows = self.rows.try_read();
         let Some(rows) = rows.as_ref().and_then(|rows| rows.as_ref()) else {
@@ -466,6 +473,10 @@ impl State for StateStore {
         let next = (at + 1) % self.shards.len().max(1);
         self.scrubbing.store(next, Ordering::Relaxed);
         next == 0
+    }
+
+    fn rewrite(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StateError> {
+        self.rewrite_rows(is_cancelled)
     }
 
     fn size_bytes(&self) -> u64 {

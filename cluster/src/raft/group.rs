@@ -127,6 +127,7 @@ pub(crate) struct Group {
     timers: Mutex<timers::Timers>,
     campaigning: AtomicBool,
     stepping_down: AtomicBool,
+    snapshot_requested: AtomicBool,
     /// Limits concurrent incoming RPCs. See [`rpc_handler`].
     appending: Semaphore,
     voting: Semaphore,
@@ -214,6 +215,7 @@ impl Group {
                 timers: Mutex::new(timers::Timers::new(promised.unwrap_or_default())),
                 campaigning: AtomicBool::new(false),
                 stepping_down: AtomicBool::new(false),
+                snapshot_requested: AtomicBool::new(false),
                 appending: Semaphore::new(rpc_handler::APPENDS_MAX),
                 voting: Semaphore::new(rpc_handler::VOTES_MAX),
                 fenced: AtomicBool::new(false),

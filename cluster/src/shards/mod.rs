@@ -1,6 +1,7 @@
 //! All shards of a node, as one [`Ledger`].
 
 mod hosting;
+mod scrub;
 
 use std::{
     collections::BTreeMap,

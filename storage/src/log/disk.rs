@@ -4,12 +4,13 @@
 //! on a log with a gap. Calls therefore run under `catch_unwind`, and a panic is a fatal error for
 //! the node.
 
-use std::{ops::Range, path::Path, sync::Arc};
+use std::{fs::File, ops::Range, path::Path, sync::Arc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raft_engine::{
     Command, Config, Engine, Error as EngineError, LogBatch, ReadableSize, RecoveryMode,
-    env::FileSystem,
+    env::FileSystem, internals::LogQueue,
 };
 
 use super::{
@@ -17,7 +18,7 @@ use super::{
     entry::{Entries, Entry},
     files::file_sizes,
 };
-use crate::{panic_guard::catch_panic, space::is_disk_unwritable};
+use crate::{crash, panic_guard::catch_panic, space::is_disk_unwritable};
 
 /// Every write is synced, except in the build with a planted bug for the chaos tests.
 const SYNC: bool = !cfg!(feature = "plant-ack-early");
@@ -103,6 +104,9 @@ pub(super) trait Disk: Send + Sync {
     fn groups(&self) -> Vec<GroupId>;
     /// Deletes obsolete files and returns the groups that still pin old ones.
     fn clean_up(&self) -> Result<Vec<GroupId>, WriteFailure>;
+    /// Moves the live data to new files and deletes the old ones. Must not overlap with
+    /// [`Disk::clean_up`]. Every [`Disk::write`] must hold `writing`.
+    fn rewrite(&self, writing: &Mutex<()>) -> Result<(), WriteFailure>;
     /// Bytes on disk.
     fn size_bytes(&self) -> u64;
 }
@@ -203,6 +207,44 @@ impl<F: FileSystem + 'static> Disk for Engine<F> {
             .map_err(failure_of)?;
         let regions = regions.into_iter().filter(|region| *region != NODE_REGION);
         Ok(regions.map(group_of).collect())
+    }
+
+    fn rewrite(&self, writing: &Mutex<()>) -> Result<(), WriteFailure> {
+        const UNTIL_ROTATED: Option<u64> = Some(1);
+        const UNTIL_COPIED: Option<u64> = Some(2);
+
+        let manager = self.purge_manager();
+        let outcome = catch_panic("rewriting the log", || {
+            // These calls miss a batch that is written but not yet indexed. The writer therefore
+            // pauses while they close or delete its files.
+            let paused = writing.lock();
+            let last_file = Some(self.file_span(LogQueue::Append).1);
+            manager.must_rewrite_append_queue(last_file, UNTIL_ROTATED);
+            drop(paused);
+
+            manager.must_rewrite_append_queue(last_file, UNTIL_COPIED);
+            crash::point("log.rewrite.copied");
+
+            let paused = writing.lock();
+            manager.must_rewrite_append_queue(last_file, None);
+            drop(paused);
+            manager.must_rewrite_rewrite_queue();
+        });
+
+        match outcome {
+            Ok(()) => File::open(self.path())
+                .and_then(|dir| dir.sync_all())
+                .map_err(|error| failure_of(error.into())),
+            // The engine unwraps its errors. Only a write that `MonitoredFileSystem` has masked
+            // has this form: a failed sync has an OS error code.
+            Err(reason)
+                if reason.contains("Kind(StorageFull)")
+                    || reason.contains("Kind(QuotaExceeded)") =>
+            {
+                Err(WriteFailure::Full)
+            },
+            Err(reason) => Err(WriteFailure::Fatal(reason)),
+        }
     }
 
     fn size_bytes(&self) -> u64 {

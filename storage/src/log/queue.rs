@@ -76,6 +76,8 @@ pub(super) struct Shared {
     pub(super) disk: Box<dyn Disk>,
     pub(super) space: Arc<DiskSpace>,
     pub(super) pulse: SyncMonitor,
+    /// Held during a write to `disk`, so that a rewrite can pause the writer.
+    pub(super) writing: Mutex<()>,
     inner: Mutex<Inner>,
     work: Condvar,
     room: Condvar,
@@ -99,6 +101,7 @@ impl Shared {
             disk,
             space,
             pulse: SyncMonitor::default(),
+            writing: Mutex::new(()),
             inner,
             work,
             room,

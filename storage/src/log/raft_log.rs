@@ -101,6 +101,8 @@ pub struct Log {
     /// Taken when the log is dropped, which ends the thread.
     reader: Option<Reader>,
     wanted: Arc<Mutex<Vec<GroupId>>>,
+    /// Locked during a clean-up or a rewrite, which must not overlap.
+    rewritten: Arc<Mutex<RewriteMarker>>,
     threads: Vec<JoinHandle<()>>,
     is_loss_accepted: bool,
 }
@@ -140,7 +142,8 @@ impl Log {
             found.flush,
             found.cuts,
         );
-        let rewritten = found.rewritten;
+        let rewritten = Arc::new(Mutex::new(found.rewritten));
+        let marker = Arc::clone(&rewritten);
         let (written, cleaned) = (Arc::clone(&shared), Arc::clone(&shared));
         let wants = Arc::clone(&wanted);
         let start = || -> io::Result<(Reader, Vec<JoinHandle<()>>)> {
@@ -152,7 +155,7 @@ impl Log {
                 .name("log-cleaner".to_owned())
                 .spawn(move || {
                     fail_on_panic(&cleaned, || {
-                        clean_up_until_stopped(&cleaned, &wants, rewritten);
+                        clean_up_until_stopped(&cleaned, &wants, &marker);
                     });
                 })?;
             Ok((reader, vec![reading, writing, cleaning]))
@@ -165,6 +168,7 @@ impl Log {
             shared,
             reader: Some(reader),
             wanted,
+            rewritten,
             threads,
             is_loss_accepted: found.is_loss_accepted,
         })
@@ -208,13 +212,17 @@ fn fail_on_panic(shared: &Shared, run: impl FnOnce()) {
 fn clean_up_until_stopped(
     shared: &Shared,
     wanted: &Mutex<Vec<GroupId>>,
-    mut rewritten: RewriteMarker,
+    marker: &Mutex<RewriteMarker>,
 ) {
     while !shared.is_stopping() {
         // A clean-up that fails half-way forgets which groups were removed.
         if !shared.space.admits(WritePurpose::Maintenance) {
             shared.wait_for_stop(CLEANUP_INTERVAL);
             continue;
+        }
+        let mut rewritten = marker.lock();
+        if shared.not_failed().is_err() {
+            return;
         }
         match shared.disk.clean_up() {
             Ok(groups) => {
@@ -229,6 +237,7 @@ fn clean_up_until_stopped(
             },
             Err(WriteFailure::Fatal(reason)) => return shared.fail(&reason),
         }
+        drop(rewritten);
         names::size(shared.disk.size_bytes());
         shared.wait_for_stop(CLEANUP_INTERVAL);
     }
@@ -263,8 +272,11 @@ impl GroupLog for Log {
             let Some(reader) = &self.reader else {
                 return Ok(Vec::new());
             };
-            entries = reader
-                .fetch(group, from_disk, bytes_max)
+            // A rewrite moves each entry twice, and can delete a file during the read.
+            let fetch = || reader.fetch(group, from_disk.clone(), bytes_max);
+            entries = fetch()
+                .or_else(|_moved| fetch())
+                .or_else(|_moved| fetch())
                 .map_err(|detail| LogError::Damaged { group, detail })?;
             if (entries.len() as u64) < wanted {
                 return Ok(entries);
@@ -323,6 +335,28 @@ impl GroupLog for Log {
 
     fn sync_stats(&self) -> SyncStats {
         self.shared.pulse.stats(Instant::now())
+    }
+
+    fn rewrite(&self) -> Result<(), LogError> {
+        let mut rewritten = self.rewritten.lock();
+        self.shared.not_failed()?;
+        if !self.shared.space.has_spare(self.size_bytes()) {
+            return Err(LogError::Full);
+        }
+
+        match self.shared.disk.rewrite(&self.shared.writing) {
+            Ok(()) => {},
+            Err(WriteFailure::Full) => return Err(LogError::Full),
+            Err(WriteFailure::Fatal(reason)) => {
+                self.shared.fail(&reason);
+                return Err(LogError::Failed(reason));
+            },
+        }
+        if let Err(error) = rewritten.record() {
+            // The next clean-up retries.
+            tracing::warn!(%error, "cannot record the rewritten Raft log files");
+        }
+        Ok(())
     }
 
     fn groups_to_purge(&self) -> Vec<GroupId> {

@@ -4,6 +4,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
+use parking_lot::MutexGuard;
+
 use super::{
     GroupId, LogError, Meta, WriteCallback,
     disk::{Batch, NODE_REGION, WriteFailure, region_of},
@@ -79,7 +81,12 @@ impl Writer {
         planted::acknowledge(&mut pending);
         crash::point("log.flush.before");
         let written = match prepared {
-            Ok(()) => self.shared.disk.write(&mut batch),
+            Ok(()) => {
+                let writing = self.shared.writing.lock();
+                let written = self.shared.disk.write(&mut batch);
+                MutexGuard::unlock_fair(writing);
+                written
+            },
             Err(reason) => Err(WriteFailure::Fatal(reason)),
         };
         self.shared.pulse.end(Instant::now());

@@ -11,6 +11,7 @@ use umbel_core::ids::ShardId;
 use super::{
     StateOptions, StateStore,
     check::check,
+    rewrite::{Directories, remove_spare},
     rows::{RowError, Rows},
     shard::Shard,
     snapshots::{Snapshots, to_state_error},
@@ -42,6 +43,9 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
     };
     permissions::dir(&options.dir).map_err(told)?;
     let snapshots = Snapshots::open(options.dir.join("snapshots")).map_err(told)?;
+    if let Err(error) = remove_spare(&options.dir) {
+        tracing::warn!(%error, "cannot delete the unused copy of the state store");
+    }
     let checked = open_rows(options, &space)?;
     Ok(StateStore::new(options, space, checked, snapshots))
 }
@@ -52,7 +56,9 @@ pub(super) fn open_rows(
     options: &StateOptions,
     space: &Arc<DiskSpace>,
 ) -> Result<Checked, StateError> {
-    let dir = options.dir.join("sled");
+    let dir = Directories::find(&options.dir)
+        .map_err(to_state_error)?
+        .active;
     let reason = match open_and_check(&dir, options, space) {
         Ok(opened) => return Ok(opened),
         Err(OpenRowsError::Full) => return Err(StateError::Full),

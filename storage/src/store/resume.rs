@@ -11,6 +11,7 @@ use umbel_core::ids::ShardId;
 use super::{
     StateStore,
     open::{Checked, is_in_use, open_rows, set_aside},
+    rewrite::Directories,
     shard::Shard,
 };
 use crate::{
@@ -61,8 +62,8 @@ impl StateStore {
                     if waited >= UNLOCK_TIMEOUT {
                         // A thread of the old store is stuck forever on the rejected write and
                         // keeps its files locked.
-                        let dir = self.options.dir.join("sled");
-                        let aside = set_aside(&self.options.dir, &dir)
+                        let aside = Directories::find(&self.options.dir)
+                            .and_then(|found| set_aside(&self.options.dir, &found.active))
                             .map_err(|error| StateError::Io(error.to_string()))?;
                         tracing::warn!(
                             "the state store is still locked: rebuilding it from snapshots and the Raft log"

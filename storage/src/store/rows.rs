@@ -9,6 +9,7 @@
 //! thread.
 
 use std::{
+    collections::BTreeSet,
     fs::File,
     ops::Bound,
     path::{Path, PathBuf},
@@ -21,6 +22,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use umbel_core::ids::ShardId;
 
 use super::blobs::LargePages;
@@ -55,6 +57,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 const STALLED_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of the stall check while waiting for a flush.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Limits the memory of a rewrite that falls behind the writes.
+const CHANGED_KEYS_MAX: usize = 1 << 20;
 
 /// A failed row read or write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,6 +116,8 @@ pub(super) struct Rows {
     space: Arc<DiskSpace>,
     /// A blob file write was rejected, and sled is still waiting for it.
     is_stuck: AtomicBool,
+    /// The keys that a running rewrite must copy again.
+    changed: Mutex<Option<BTreeSet<Vec<u8>>>>,
 }
 
 impl Rows {
@@ -132,6 +139,7 @@ impl Rows {
             large: LargePages::new(dir),
             space: Arc::clone(space),
             is_stuck: AtomicBool::new(false),
+            changed: Mutex::new(None),
         })
     }
 
@@ -155,12 +163,39 @@ impl Rows {
         self.db.as_ref().ok_or(RowError::Full)
     }
 
+    pub(super) fn track_changes(&self, is_enabled: bool) {
+        *self.changed.lock() = is_enabled.then(BTreeSet::new);
+    }
+
+    /// Returns the keys that have changed since the last call. Fails if any can be missing.
+    pub(super) fn take_changes(&self) -> Result<BTreeSet<Vec<u8>>, RowError> {
+        let keys = self.changed.lock().as_mut().map(std::mem::take);
+        keys.ok_or_else(|| {
+            RowError::Store("too many rows changed, or the store was reopened".to_owned())
+        })
+    }
+
+    /// Must follow the write, so that a rewrite that takes the key reads the new value.
+    fn record_change(&self, row_key: &[u8]) {
+        let mut changed = self.changed.lock();
+        changed.take_if(|keys| keys.len() >= CHANGED_KEYS_MAX);
+        if let Some(keys) = changed.as_mut() {
+            keys.insert(row_key.to_vec());
+        }
+    }
+
     /// Calls sled for a change.
-    fn change<T>(&self, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<(), RowError> {
+    fn change<T>(
+        &self,
+        row_key: &[u8],
+        call: impl FnOnce(&sled::Db) -> sled::Result<T>,
+    ) -> Result<(), RowError> {
         if self.is_stalled() {
             return Err(RowError::Full);
         }
-        match call(self.db()?) {
+        let outcome = call(self.db()?);
+        self.record_change(row_key);
+        match outcome {
             Ok(_before) => Ok(()),
             Err(error) => {
                 let fault = RowError::from(error);
@@ -224,7 +259,9 @@ impl Rows {
     }
 
     pub(super) fn put(&self, row_key: &[u8], value: &[u8]) -> Result<(), RowError> {
-        self.change(|db| db.insert(row_key, codec::add_checksum(row_key, value)))?;
+        self.change(row_key, |db| {
+            db.insert(row_key, codec::add_checksum(row_key, value))
+        })?;
         self.charge_cache(row_key, value.len())
     }
 
@@ -236,7 +273,7 @@ impl Rows {
     }
 
     pub(super) fn remove(&self, row_key: &[u8]) -> Result<(), RowError> {
-        self.change(|db| db.remove(row_key))
+        self.change(row_key, |db| db.remove(row_key))
     }
 
     /// Up to `limit` rows whose whole key begins with `prefix` and is greater than `after`.

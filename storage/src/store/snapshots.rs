@@ -4,6 +4,7 @@ use std::{
     fs::{self, File},
     io::{self, BufReader, BufWriter, Write as _},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use umbel_core::ids::ShardId;
@@ -19,6 +20,9 @@ use crate::{
 /// Bytes of a snapshot between two syncs. One sync of a whole large file would keep the disk busy
 /// for seconds, and the Raft log of all shards would wait for it.
 pub(super) const SYNC_BYTES: u64 = 8 << 20;
+
+/// A transfer without progress for this time has ended.
+const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 
 /// The directory of the snapshots.
 #[derive(Debug)]
@@ -42,6 +46,21 @@ impl Snapshots {
             incoming: Incoming::new(dir.clone()),
             dir,
         })
+    }
+
+    /// Deletes the files of abandoned transfers. Fails if a transfer may still run.
+    pub(super) fn remove_abandoned(&self) -> io::Result<()> {
+        for file in fs::read_dir(&self.dir)? {
+            let path = file?.path();
+            if path.extension().unwrap_or_default() == incoming::EXTENSION {
+                let age = fs::metadata(&path)?.modified()?.elapsed();
+                if age.unwrap_or_default() < ABANDONED_AFTER {
+                    return Err(io::Error::other("a snapshot transfer is in progress"));
+                }
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(())
     }
 
     fn path(&self, shard: ShardId) -> PathBuf {

@@ -1,6 +1,6 @@
 //! Snapshots and log compaction of a running group.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::atomic::Ordering, time::Duration};
 
 use tokio::{sync::oneshot, time::timeout};
 use umbel_storage::{crash, log::Meta, snapshot::Snapshot};
@@ -10,6 +10,7 @@ use crate::raft::{Damage, recover::Checkpoint};
 
 /// Time to wait for openraft to register a snapshot. On timeout, the next snapshot purges the log.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(5);
+const COMPACTION_TIMEOUT: Duration = Duration::from_mins(10);
 
 impl Group {
     /// Takes a snapshot, stores the checkpoint and purges the log, keeping a tail for lagging
@@ -51,6 +52,38 @@ impl Group {
             Some(tail) => self.purge_keeping(tail).await,
             None => Ok(()),
         }
+    }
+
+    /// Purges the entries before the last applied one. Returns `true` once that is durable.
+    pub(crate) async fn compact_log(&self) -> bool {
+        let applied = self.machine.progress().applied;
+        let Some(upto) = applied.checked_sub(1) else {
+            return true;
+        };
+
+        let compaction = async {
+            let mut data = self.raft.data_metrics();
+            // The maintenance task takes the snapshot, so that it does not overlap with a rebuild.
+            let is_stale = data.borrow().snapshot.is_none_or(|id| id.index < applied);
+            self.snapshot_requested.fetch_or(is_stale, Ordering::AcqRel);
+            let taken = data.wait_for(|data| data.snapshot.is_some_and(|id| id.index >= applied));
+            if taken.await.is_err() {
+                return false;
+            }
+
+            if self.raft.trigger().purge_log(upto).await.is_err() {
+                return false;
+            }
+            let purged = data.wait_for(|data| data.purged.is_some_and(|id| id.index >= upto));
+            purged.await.is_ok()
+        };
+        timeout(COMPACTION_TIMEOUT, compaction)
+            .await
+            .unwrap_or(false)
+    }
+
+    pub(crate) fn take_snapshot_request(&self) -> bool {
+        self.snapshot_requested.swap(false, Ordering::AcqRel)
     }
 
     /// Size of the latest snapshot. Zero if there is none, or if it is unreadable.

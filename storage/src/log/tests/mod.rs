@@ -2,6 +2,7 @@
 
 mod damage;
 mod faults;
+mod rewrite;
 mod suite;
 
 use std::{

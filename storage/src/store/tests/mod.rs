@@ -4,6 +4,7 @@ mod buffer;
 mod damage;
 mod full;
 mod pinned;
+mod rewrite;
 mod suite;
 mod tidy;
 

@@ -1,0 +1,266 @@
+//! Copies the live rows to a new store, because sled keeps the bytes of deleted rows.
+//!
+//! The old store serves all calls, and records the keys that change, until the copy is verified and
+//! durable. A failure before the switch only discards the copy. An open sled cannot be renamed, so
+//! the store alternates between two directories, and a marker file selects one.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use parking_lot::MutexGuard;
+
+use super::{
+    StateStore,
+    check::{PAGE, check},
+    rows::{RowError, Rows},
+    shard::Applied,
+    snapshots::to_state_error,
+};
+use crate::{crash, panic_guard::catch_panic, permissions, state::StateError};
+
+const PRIMARY: &str = "sled";
+const ALTERNATE: &str = "sled-alternate";
+const MARKER: &str = "use-alternate";
+/// Time for which writes may wait while the rewrite acquires a set of locks.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(250);
+const PAUSE_ATTEMPTS: usize = 100;
+/// One large sync at the end would delay the Raft log.
+const SYNC_BYTES: usize = 8 << 20;
+
+pub(super) struct Directories {
+    pub(super) active: PathBuf,
+    spare: PathBuf,
+}
+
+impl Directories {
+    pub(super) fn find(home: &Path) -> io::Result<Self> {
+        let is_alternate = home.join(MARKER).try_exists()?;
+        Ok(Self {
+            active: home.join(if is_alternate { ALTERNATE } else { PRIMARY }),
+            spare: home.join(if is_alternate { PRIMARY } else { ALTERNATE }),
+        })
+    }
+}
+
+/// Deletes an unfinished copy or a replaced store.
+pub(super) fn remove_spare(home: &Path) -> io::Result<()> {
+    let spare = Directories::find(home)?.spare;
+    if spare.try_exists()? {
+        // The switch must be durable before the old store disappears.
+        File::open(home)?.sync_all()?;
+        fs::remove_dir_all(spare)?;
+    }
+    Ok(())
+}
+
+fn remove_damaged(home: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(home)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with("damaged-") {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    File::open(home)?.sync_all()
+}
+
+impl From<io::Error> for RowError {
+    fn from(error: io::Error) -> Self {
+        Self::Store(error.to_string())
+    }
+}
+
+fn failure(detail: &str) -> RowError {
+    RowError::Store(detail.to_owned())
+}
+
+impl StateStore {
+    pub(super) fn rewrite_rows(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StateError> {
+        let _rewriting = self.rewriting.lock();
+        let home = &self.options.dir;
+        remove_spare(home).map_err(to_state_error)?;
+        self.snapshots.remove_abandoned().map_err(to_state_error)?;
+        // The buffers can hold deletions.
+        for (at, shard) in self.shards.iter().enumerate() {
+            self.flush_shard(self.id_at(at), &mut shard.applied.lock())?;
+        }
+
+        let rewrite = Rewrite {
+            store: self,
+            is_cancelled,
+        };
+        let outcome = catch_panic("copying sled", || rewrite.run());
+        let rows = self.rows.read();
+        if let Some(rows) = rows.as_ref() {
+            rows.track_changes(false);
+        }
+        drop(rows);
+        remove_spare(home).map_err(to_state_error)?;
+
+        match outcome.map_err(StateError::Io)? {
+            Ok(()) => remove_damaged(home).map_err(to_state_error),
+            Err(RowError::Full) => Err(StateError::Full),
+            Err(RowError::Record(detail) | RowError::Store(detail)) => Err(StateError::Io(detail)),
+        }
+    }
+}
+
+struct Rewrite<'a> {
+    store: &'a StateStore,
+    is_cancelled: &'a dyn Fn() -> bool,
+}
+
+impl<'a> Rewrite<'a> {
+    fn run(&self) -> Result<(), RowError> {
+        let options = &self.store.options;
+        self.ensure_can_write(self.with_source(|source| Ok(source.size_bytes()))?)?;
+        let dir = Directories::find(&options.dir)?.spare;
+        let mut copy = Rows::open(&dir, options.cache_bytes, &self.store.space)?;
+        permissions::restrict_permissions(&dir)?;
+        File::open(dir.join("conf"))?.sync_all()?;
+        let home = File::open(&options.dir)?;
+        home.sync_all()?;
+
+        self.copy_all(&copy)?;
+        self.verify(&copy)?;
+
+        let paused = self.pause_writes(&copy)?;
+        copy.sync_all()?;
+        crash::point("state.rewrite.copied");
+        self.switch(&mut copy)?;
+        home.sync_all()?;
+        crash::point("state.rewrite.switched");
+        drop(paused);
+        Ok(())
+    }
+
+    fn ensure_can_write(&self, bytes: u64) -> Result<(), RowError> {
+        if (self.is_cancelled)() {
+            return Err(failure("the rewrite was cancelled"));
+        }
+        if !self.store.space.has_spare(bytes) {
+            return Err(failure("the disk has too little free space for a copy"));
+        }
+        Ok(())
+    }
+
+    fn with_source<T>(
+        &self,
+        call: impl FnOnce(&Rows) -> Result<T, RowError>,
+    ) -> Result<T, RowError> {
+        let rows = self.store.rows.try_read().ok_or(RowError::Full)?;
+        let source = rows.as_ref().filter(|rows| !rows.is_stalled());
+        call(source.ok_or(RowError::Full)?)
+    }
+
+    fn copy_all(&self, copy: &Rows) -> Result<(), RowError> {
+        self.with_source(|source| {
+            source.track_changes(true);
+            Ok(())
+        })?;
+
+        let mut after = Vec::new();
+        let mut unsynced = 0;
+        loop {
+            self.ensure_can_write(0)?;
+            let mut page = self.with_source(|source| source.scan(&[], Some(&after), PAGE))?;
+            for (key, value) in &page {
+                copy.put(key, value)?;
+                unsynced += key.len() + value.len();
+            }
+            if unsynced >= SYNC_BYTES {
+                self.copy_changes(copy)?;
+                copy.sync_all()?;
+                unsynced = 0;
+            }
+            match page.pop() {
+                Some((last, _)) => after = last,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Returns the number of rows that have changed since the last call.
+    fn copy_changes(&self, copy: &Rows) -> Result<usize, RowError> {
+        let keys = self.with_source(Rows::take_changes)?;
+        for key in &keys {
+            match self.with_source(|source| source.get(key))? {
+                Some(value) => copy.put(key, &value)?,
+                None => copy.remove(key)?,
+            }
+        }
+        Ok(keys.len())
+    }
+
+    /// Makes the copy equal to the source, until the caller drops the locks. Reads continue.
+    fn pause_writes(&self, copy: &Rows) -> Result<Vec<MutexGuard<'a, Applied>>, RowError> {
+        for _ in 0..PAUSE_ATTEMPTS {
+            self.ensure_can_write(0)?;
+            copy.sync_all()?;
+            if self.copy_changes(copy)? > 8 * PAGE {
+                continue;
+            }
+
+            let deadline = Instant::now() + LOCK_TIMEOUT;
+            let shards = self.store.shards.iter();
+            let locks: Option<Vec<_>> = shards
+                .map(|shard| shard.applied.try_lock_until(deadline))
+                .collect();
+            if let Some(locks) = locks {
+                self.copy_changes(copy)?;
+                return Ok(locks);
+            }
+        }
+        Err(failure("the copy cannot catch up with the writes"))
+    }
+
+    /// Runs the startup check on the copy, and compares its digests with those of the source.
+    fn verify(&self, copy: &Rows) -> Result<(), RowError> {
+        let paused = self.pause_writes(copy)?;
+        let digests: Vec<_> = paused.iter().map(|applied| applied.mark.digest).collect();
+        drop(paused);
+
+        for (at, digest) in digests.into_iter().enumerate() {
+            self.ensure_can_write(0)?;
+            if check(copy, self.store.id_at(at))?.digest != digest {
+                return Err(failure("the digest of the copy does not match"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Exchanges the stores, so that `copy` becomes the old one. Writes must be paused.
+    fn switch(&self, copy: &mut Rows) -> Result<(), RowError> {
+        let busy = || failure("a slow read or sync prevented the switch to the copy");
+        let _switching = self
+            .store
+            .switching
+            .try_write_for(4 * LOCK_TIMEOUT)
+            .ok_or_else(busy)?;
+        let mut rows = self
+            .store
+            .rows
+            .try_write_for(LOCK_TIMEOUT)
+            .ok_or_else(busy)?;
+        let source = rows.as_mut().filter(|rows| !rows.is_stalled());
+        let source = source.ok_or(RowError::Full)?;
+        if !source.take_changes()?.is_empty() {
+            return Err(failure("rows changed during the switch to the copy"));
+        }
+
+        // One system call changes the marker, so an error leaves the old store selected.
+        let marker = self.store.options.dir.join(MARKER);
+        if marker.try_exists()? {
+            fs::remove_file(marker)?;
+        } else {
+            let temporary = marker.with_extension("tmp");
+            permissions::create(&temporary)?;
+            fs::rename(temporary, marker)?;
+        }
+        std::mem::swap(source, copy);
+        Ok(())
+    }
+}
