@@ -21,6 +21,7 @@ mod tests;
 
 use std::time::Duration;
 
+pub(crate) use self::rows::oldest_stored;
 pub use self::{
     client::{ChangeLog, ChangePage, FeedError, ShadowExport, Start},
     delivery::{Confirmation, Consumers},

@@ -3,7 +3,10 @@
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use umbel_core::changes::{ChangeRecord, Consumer, LogId};
+use umbel_core::{
+    changes::{ChangeRecord, Consumer, LogId},
+    time::Timestamp,
+};
 use umbel_storage::{
     Table, Write,
     change_log::{self, Assembler},
@@ -90,6 +93,12 @@ pub(super) fn find_end(rows: Rows<'_>, trimmed: u64) -> Result<u64, Refused> {
         }
     }
     Ok(end)
+}
+
+/// Returns the time of the first record. A trimmed record counts while its row remains.
+pub(crate) fn oldest_stored(rows: Rows<'_>) -> Result<Option<Timestamp>, Refused> {
+    let first = Scanner::new(rows, 0).next_record()?;
+    Ok(first.map(|(_, record)| record.at))
 }
 
 /// Reads records in order. It skips deleted ones, so callers check the log's start afterward.

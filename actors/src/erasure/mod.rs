@@ -4,6 +4,7 @@ mod client;
 pub(crate) mod marker;
 mod owner;
 pub(crate) mod rpc;
+mod scrub;
 #[cfg(test)]
 mod tests;
 

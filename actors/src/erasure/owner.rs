@@ -119,14 +119,14 @@ pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Re
     checkpoint::erase(shard, &device, marker.put(device.as_str())?).await
 }
 
-fn read_progress(rows: Rows<'_>) -> Result<ErasureProgress, Refused> {
+pub(super) fn read_progress(rows: Rows<'_>) -> Result<ErasureProgress, Refused> {
     match rows.get(Table::Erasure, PROGRESS_KEY)? {
         Some(row) => codec::decode(FORMAT, &row).map_err(|why| rows.unreadable(&why)),
         None => Ok(ErasureProgress::default()),
     }
 }
 
-fn put_progress(progress: ErasureProgress) -> Result<Write, Refused> {
+pub(super) fn put_progress(progress: ErasureProgress) -> Result<Write, Refused> {
     let row = codec::encode(FORMAT, &progress).map_err(|_too_large| Refused::TooLarge)?;
     Ok(Write::put(Table::Erasure, PROGRESS_KEY, row))
 }

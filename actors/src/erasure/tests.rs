@@ -43,7 +43,7 @@ async fn row_and_rpc_encodings_are_stable() {
     let rows = net.ledger.scan(LOG_SHARD, Table::Erasure, &[], None, 10);
     let expected = [
         (b"e\0\0\0\0\0\0\0\x05".to_vec(), vec![1, 5, 1, b'a', 5]),
-        (b"p".to_vec(), vec![1, 5, 0, 0]),
+        (b"p".to_vec(), vec![1, 5, 0, 0, 0]),
     ];
     assert_eq!(rows.unwrap(), expected);
 

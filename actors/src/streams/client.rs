@@ -18,7 +18,7 @@ use umbel_core::{
 use super::{
     receipt::{Receipt, Writes},
     registry::RunningStream,
-    rpc::{ForwardReports, GetLatestValues, GetStreamStatuses},
+    rpc::{ForwardReports, GetLatestValues, GetStreamStatuses, ListUnregistered},
 };
 use crate::{
     model::Refused,
@@ -119,6 +119,19 @@ impl FleetRouter {
         }
         let device = device.clone();
         inner.call(GetLatestValues { device }).await
+    }
+
+    /// Returns the IDs that have latest values but no record, with one result per shard. Returns
+    /// nothing until all nodes run release 0.4.
+    pub async fn unregistered_ids(&self) -> Vec<Result<Vec<DeviceId>, Refused>> {
+        let inner = &self.0;
+        let mut calls = Vec::new();
+        if inner.supports::<ListUnregistered>() {
+            for shard in inner.fleet.shards.iter() {
+                calls.push(inner.call(ListUnregistered { shard: shard.id }));
+            }
+        }
+        join_all(calls).await
     }
 
     /// Collects the stream statuses from every node.

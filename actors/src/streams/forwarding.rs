@@ -28,9 +28,10 @@ use umbel_core::{
 };
 
 use super::{
+    owner::base_sequence,
     receipt::PendingWrite,
     registry::DropReason,
-    rpc::{Batch, ForwardReports, Forwarded, StoreOutcome, StoreReports, StreamRequest},
+    rpc::{Batch, ForwardReports, Forwarded, RetryReports, StoreOutcome, StoreReports, StreamRequest},
 };
 use crate::{
     metrics::STREAM_QUEUE_BYTES,
@@ -105,6 +106,15 @@ impl ShardQueue {
         {
             late.deadline = None;
             late.write.mark_overdue();
+        }
+    }
+
+    /// Records the sequences that the owner will assign to the next `count` reports.
+    fn record_sequences(&mut self, base: u64, count: usize) {
+        let start = self.dequeued;
+        for waiter in self.waiters.iter_mut().take_while(|one| one.position < start + count) {
+            let sequence = base + (waiter.position - start) as u64;
+            waiter.write.id.sequence.get_or_insert(sequence);
         }
     }
 
@@ -278,6 +288,7 @@ impl Inner {
         }
         lane.bytes += bytes;
         queues.bytes.fetch_add(bytes, Relaxed);
+let first_sequence = write.as_ref().and_then(|write| write.id.sequence);
         if let Some(write) = write {
             let waiter = Waiter {
                 position: lane.dequeued + lane.waiting.len(),
@@ -290,6 +301,7 @@ impl Inner {
         lane.waiting.push_back(Forwarded {
             report,
             is_for_history,
+first_sequence,
         });
     }
 
@@ -353,13 +365,15 @@ impl Inner {
             count += 1;
             bytes += one.report.bytes();
         }
+
+let id = self.new_call().id;
+lane.record_sequences(base_sequence(id), count);
         lane.batch_bytes = bytes;
         lane.dequeued += count;
         let reports = lane.waiting.drain(..count).collect();
         if lane.waiting.is_empty() {
             lane.waiting.shrink_to(2 * count);
         }
-        let id = self.new_call().id;
         Some((Batch { id, shard, reports }, bytes, lane.is_batch_awaited()))
     }
 
@@ -371,7 +385,9 @@ impl Inner {
         // An owner of release 0.2 can only confirm that it has received the reports.
         let is_awaited = shipment.is_awaited && self.supports::<StoreReports>();
         // Unlike `call_node`, this keeps the request, so that a retry needs no copy of the batches.
-        let request = if is_awaited {
+        let request = if is_awaited && RetryReports::is_needed(&batches) && self.supports::<RetryReports>() {
+RetryReports::new(batches).into_request()
+} else if is_awaited {
             StoreReports { batches }.into_request()
         } else {
             ForwardReports { batches }.into_request()
@@ -389,6 +405,7 @@ impl Inner {
             return;
         };
         let (StreamRequest::Forward(ForwardReports { batches })
+        | StreamRequest::Retry(RetryReports { batches, .. })
         | StreamRequest::Store(StoreReports { batches })) = *request
         else {
             return;

@@ -137,13 +137,14 @@ impl LocalFleet {
         table.changed_at = self.common.clock.shared();
         let erasures = self.common.erasures.read();
 
-        let sequences = first_sequence(batch.id)..;
+        let sequences = base_sequence(batch.id)..;
         for ((forwarded, is_registered), sequence) in
             batch.reports.into_iter().zip(registered).zip(sequences)
         {
             let Forwarded {
                 report,
                 is_for_history,
+first_sequence,
             } = forwarded;
             if report.received_at < erasures.cutoff(report.device.as_str()) {
                 continue;
@@ -161,6 +162,7 @@ impl LocalFleet {
                 Err(why) => streams.dropped(&report, why),
             }
             if is_for_history && added.is_ok() {
+let sequence = first_sequence.unwrap_or(sequence);
                 kept.push(SequencedReport { report, sequence });
             }
         }
@@ -169,11 +171,26 @@ impl LocalFleet {
 }
 
 /// Leaves 16 bits for the index of a report in its batch.
-const fn first_sequence(batch: RequestId) -> u64 {
+pub(super) const fn base_sequence(batch: RequestId) -> u64 {
     (batch.number << 24) | ((batch.gateway.0 & 0xff) << 16)
 }
 
 impl Shard {
+    pub(super) fn unregistered_with_values(&self) -> Result<Vec<DeviceId>, Refused> {
+        self.term()?;
+        let table = self.latest.read();
+        if !table.is_loaded {
+            // The caller retries.
+            return Err(Refused::NotOwner);
+        }
+        let with_values = table.unregistered().filter(|id| table.get(id).is_some());
+        let mut ids: Vec<_> = with_values.cloned().collect();
+        drop(table);
+
+        ids.retain(|id| !self.has_device(id));
+        Ok(ids)
+    }
+
     pub(crate) fn has_device(&self, device: &DeviceId) -> bool {
         let table = self.table.read();
         let slot = table.get(&ClientId::from(device.clone()));

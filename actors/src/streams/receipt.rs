@@ -24,8 +24,16 @@ pub struct Writes {
     pub(crate) is_awaited: bool,
     /// The number of history writes so far.
     count: usize,
-    /// Set for a retry, which repeats only the history writes with these numbers.
-    failed: Option<Vec<usize>>,
+    /// Set for a retry, which repeats only these history writes.
+    failed: Option<Vec<WriteId>>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct WriteId {
+    /// The position among the history writes of the message.
+    number: usize,
+    /// Set by the report's first batch. A failed write can take effect, so a retry keeps it.
+    pub(super) sequence: Option<u64>,
 }
 
 impl Writes {
@@ -54,13 +62,13 @@ impl Writes {
     pub(crate) fn add_history_write(&mut self) -> Option<PendingWrite> {
         let number = self.count;
         self.count += 1;
-        let is_needed = self
-            .failed
-            .as_ref()
-            .is_none_or(|failed| failed.contains(&number));
-        (self.is_awaited && is_needed).then(|| {
+let id = match &self.failed {
+Some(failed) => *failed.iter().find(|id| id.number == number)?,
+None => WriteId { number, sequence: None },
+};
+self.is_awaited.then(|| {
             let mut write = self.history.get_or_insert_default().add();
-            write.number = number;
+            write.id = id;
             write
         })
     }
@@ -84,8 +92,7 @@ pub struct Receipt(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     pending: usize,
-    /// The numbers of the failed writes.
-    failed: Vec<usize>,
+    failed: Vec<WriteId>,
     /// A pending write has timed out. It stays queued.
     is_overdue: bool,
     wakers: Vec<Waker>,
@@ -106,12 +113,12 @@ impl Receipt {
         self.0.lock().pending += 1;
         PendingWrite {
             state: Arc::clone(&self.0),
-            number: 0,
+            id: WriteId::default(),
             is_stored: false,
         }
     }
 
-    fn take_failed(&self) -> Vec<usize> {
+    fn take_failed(&self) -> Vec<WriteId> {
         let mut state = self.0.lock();
         state.is_overdue = false;
         std::mem::take(&mut state.failed)
@@ -148,7 +155,7 @@ impl Receipt {
 /// One write of a [`Receipt`]. Dropping it fails the receipt, so no path acknowledges by mistake.
 pub(crate) struct PendingWrite {
     state: Arc<Mutex<State>>,
-    number: usize,
+    pub(super) id: WriteId,
     is_stored: bool,
 }
 
@@ -171,7 +178,7 @@ impl Drop for PendingWrite {
         let mut state = self.state.lock();
         state.pending -= 1;
         if !self.is_stored {
-            state.failed.push(self.number);
+            state.failed.push(self.id);
         }
         if state.result().is_some() {
             let wakers = std::mem::take(&mut state.wakers);

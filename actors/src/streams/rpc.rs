@@ -28,6 +28,8 @@ requests! {
         Statuses(GetStreamStatuses) since V0_2,
         Store(StoreReports) since V0_3,
         HandOver(HandOverLatest) since V0_3,
+        Retry(RetryReports) since V0_4,
+        Unregistered(ListUnregistered) since V0_4,
     }
 }
 
@@ -42,6 +44,7 @@ responses! {
         Statuses(BTreeMap<String, Status>),
         Stored(StoreOutcome),
         Done(()),
+        Devices(Vec<DeviceId>),
     }
 }
 
@@ -51,6 +54,9 @@ pub struct Forwarded {
     pub report: Report,
     /// Store the report in history as well as in the latest values.
     pub is_for_history: bool,
+    /// The sequence of an earlier attempt. Only [`RetryReports`] carries it to another node.
+    #[serde(skip)]
+    pub first_sequence: Option<u64>,
 }
 
 /// Reports of one shard, in the order of their arrival.
@@ -110,6 +116,63 @@ impl Rpc for StoreReports {
             }
         }
         Ok(outcome)
+    }
+}
+
+/// Like [`StoreReports`], for batches that repeat rejected reports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetryReports {
+    pub batches: Vec<Batch>,
+    /// One for each report of the batches.
+    first_sequences: Vec<Option<u64>>,
+}
+
+impl RetryReports {
+    pub(super) fn is_needed(batches: &[Batch]) -> bool {
+        let mut reports = batches.iter().flat_map(|batch| &batch.reports);
+        reports.any(|report| report.first_sequence.is_some())
+    }
+
+    pub(super) fn new(batches: Vec<Batch>) -> Self {
+        let reports = batches.iter().flat_map(|batch| &batch.reports);
+        let first_sequences = reports.map(|report| report.first_sequence).collect();
+        Self { batches, first_sequences }
+    }
+
+    fn into_batches(mut self) -> Vec<Batch> {
+        let reports = self.batches.iter_mut().flat_map(|batch| &mut batch.reports);
+        for (report, sequence) in reports.zip(self.first_sequences) {
+            report.first_sequence = sequence;
+        }
+        self.batches
+    }
+}
+
+impl Rpc for RetryReports {
+    type Reply = StoreOutcome;
+
+    async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
+        let batches = self.into_batches();
+        StoreReports { batches }.handle(fleet, from).await
+    }
+}
+
+/// Lists the IDs of a shard that have latest values but no record. The shard bounds their number.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListUnregistered {
+    pub shard: ShardId,
+}
+
+impl Rpc for ListUnregistered {
+    type Reply = Vec<DeviceId>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
+        shard.unregistered_with_values()
     }
 }
 

@@ -31,12 +31,13 @@ use crate::{
     },
 };
 
-/// The history of all nodes.
+/// The history of all nodes: reports, waiting owners and sequences.
 #[derive(Default)]
-struct History(Mutex<Vec<Report>>, Mutex<Vec<OnStored>>);
+struct History(Mutex<Vec<Report>>, Mutex<Vec<OnStored>>, Mutex<Vec<u64>>);
 
 impl HistoryPort for History {
     fn append(&self, reports: Vec<SequencedReport>, on_stored: Option<OnStored>) {
+self.2.lock().extend(reports.iter().map(|one| one.sequence));
         self.1.lock().extend(on_stored);
         self.0
             .lock()
@@ -361,6 +362,7 @@ fn report_rpc_encoding_is_stable() {
         reports: vec![Forwarded {
             report,
             is_for_history: true,
+first_sequence: None,
         }],
     };
     let status = Status {
@@ -460,4 +462,29 @@ async fn a_retry_waits_for_a_queued_report_and_repeats_a_failed_one() {
         assert_eq!(receipt.wait().await, result);
         assert_eq!(history.0.lock().len(), writes);
     }
+}
+
+#[tokio::test]
+async fn rejected_reports_keep_their_sequences_on_each_later_owner() {
+    let net = TestCluster::new(3).await;
+    let history = History::attach(&net, 3);
+    let topic = "umbel/devices/d/telemetry".to_owned();
+    let payload = r#"[{"n":1},{"n":1}]"#.into();
+    let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, net.clock.wall());
+    let gateway = net.router(1);
+    net.set_owner(shard("d"), Some(2));
+    let tapped = gateway.tap(&message, Author::Trusted);
+    let receipt = tapped.writes.history.expect("the publisher waits");
+
+    for (written, next_owner) in [(2, 3), (4, 1)] {
+        history.values(written).await;
+        history.1.lock().clear();
+        assert_eq!(receipt.wait().await, Err(NotStored));
+        net.set_owner(shard("d"), Some(next_owner));
+        gateway.retry_history(&message, Author::Trusted, &receipt);
+    }
+
+    history.values(6).await;
+    let sequences = history.2.lock().clone();
+    assert_eq!(sequences, [sequences[0], sequences[0] + 1].repeat(3));
 }

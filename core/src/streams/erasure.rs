@@ -24,6 +24,8 @@ pub struct ErasureProgress {
     pub purged: u64,
     /// These erasures are deleted from the log.
     pub expired: u64,
+    /// No Raft log, snapshot or state file has the bytes of these erasures any more.
+    pub scrubbed: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,6 +94,7 @@ impl ErasureLog {
             recorded: self.progress.recorded.max(page.progress.recorded),
             purged: self.progress.purged.max(page.progress.purged),
             expired: self.progress.expired.max(page.progress.expired),
+            scrubbed: self.progress.scrubbed.max(page.progress.scrubbed),
         };
 
         while let Some(oldest) = self.by_number.first_entry()

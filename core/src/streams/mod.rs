@@ -18,6 +18,7 @@ mod provenance;
 mod repair;
 mod report;
 mod scale;
+mod scrub;
 mod senml;
 pub(crate) mod spec;
 mod status;

@@ -100,8 +100,8 @@ pub trait SinkPort: Send + Sync {
 #[derive(Debug)]
 pub struct SequencedReport {
     pub report: Report,
-    /// Orders and distinguishes a device's reports of one millisecond. The next owner of a shard
-    /// computes the same value for a retried batch.
+    /// Orders and distinguishes a device's reports of one millisecond. Each retry by the gateway
+    /// has the same value, on any owner.
     pub sequence: u64,
 }
 

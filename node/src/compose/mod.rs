@@ -163,6 +163,8 @@ impl Node {
         let mut tasks = start_tasks(&services, &access, &cluster, &engine, &edges, system);
         let signers = &services.issuer.signers;
         tasks.extend(early);
+        let erasures = &services.history.erasures;
+        tasks.extend(erasures.start_scrub(config.scrub_interval, config.changes.keep));
         tasks.extend(services.cluster.start_backups(config.backup.as_deref()));
         let bootstrap =
             users::bootstrap(&user_settings, &users, signers, cluster.is_standalone()).await;
@@ -302,6 +304,7 @@ fn start_tasks(
     tasks.push(services.history.load_restore_gaps());
     tasks.push(services.history.erasures.start());
     tasks.push(services.history.publish_local_data());
+    tasks.extend(services.history.load_cluster_identity());
     tasks.extend(services.history.start_clickhouse_maintenance());
     tasks.push(umbel_services::artifacts::start(&services.cluster));
     tasks.push(services.alerts.start(endpoints.api, endpoints.http));

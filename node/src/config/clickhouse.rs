@@ -72,7 +72,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<ClickHouseSettings>, ConfigErr
         connection: connection(section)?,
         is_backend,
         acknowledges_spooled: raw.history.when_unavailable == WhenUnavailable::Spool,
-        spool_folder: raw.node.data_dir.join("history-spool"),
+        spool_folder: raw.node.data_dir.join(ClickHouseSettings::SPOOL_FOLDER),
         spool_bytes_max: section.spool_size.0,
         store: history::store(raw)?,
     }))

@@ -61,6 +61,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         memory: super::memory::resolve(&raw.memory)?,
         storage: storage(raw)?,
         changes: super::changes::resolve(raw)?,
+        scrub_interval: raw.history.scrub_interval.0,
         history: super::history::resolve(raw)?,
         clickhouse: super::clickhouse::resolve(raw)?.map(Box::new),
         events: Box::new(super::events::resolve(raw)?),

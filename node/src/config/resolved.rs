@@ -37,6 +37,8 @@ pub struct Config {
     pub memory: super::MemoryConfig,
     pub storage: Storage,
     pub changes: umbel_actors::changes::ChangeLogConfig,
+    /// Zero disables the scrub of erased data.
+    pub scrub_interval: Duration,
     /// `None` if this node stores no history.
     pub history: Option<umbel_services::history::HistorySettings>,
     pub clickhouse: Option<Box<umbel_services::history::ClickHouseSettings>>,

@@ -76,5 +76,11 @@ ENGINE = @replicated@ReplacingMergeTree@replica@
 ORDER BY (device, cutoff)
 SETTINGS fsync_after_insert = 1, fsync_part_directory = 1;
 
+-- Identifies the Umbel cluster that uses this database: see maintain/owner.sql.
+CREATE TABLE IF NOT EXISTS claims (identity String, claimed_at UInt64)
+ENGINE = @replicated@MergeTree@replica@
+ORDER BY claimed_at
+SETTINGS fsync_after_insert = 1, fsync_part_directory = 1;
+
 -- A view is not replicated, so each server has its own version.
 CREATE VIEW IF NOT EXISTS schema_version AS SELECT 1 AS version

@@ -18,6 +18,10 @@ pub const MIGRATIONS: [&str; 2] = [
 ];
 pub const REPLICA_STATUS: &str = include_str!("../../sql/maintain/replica_status.sql");
 pub const SYNC_REPLICA: &str = include_str!("../../sql/maintain/sync_replica.sql");
+pub const SYNC_REPORTS: &str = "SYSTEM SYNC REPLICA reports LIGHTWEIGHT";
+pub const SYNC_TIMELINE: &str = "SYSTEM SYNC REPLICA timeline LIGHTWEIGHT";
+pub const OWNER: &str = include_str!("../../sql/maintain/owner.sql");
+pub const CLAIM: &str = include_str!("../../sql/maintain/claim.sql");
 pub const STATUS: &str = include_str!("../../sql/maintain/status.sql");
 pub const PARTITIONS: &str = include_str!("../../sql/maintain/partitions.sql");
 const ADVANCE: &str = include_str!("../../sql/maintain/advance.sql");

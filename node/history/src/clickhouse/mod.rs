@@ -7,12 +7,10 @@ mod read;
 mod row_binary;
 mod rows;
 mod statement;
-mod unconfirmed;
 
 pub use self::{
     read::ReadStep,
     row_binary::{RowReader, put_text},
     rows::Rows,
     statement::Statement,
-    unconfirmed::Unconfirmed,
 };

@@ -2,7 +2,6 @@
 
 use metrics::counter;
 use umbel_core::{streams::Readings, time::Timestamp};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::put_text;
 use crate::{
@@ -133,12 +132,6 @@ impl Rows {
         }
         Some(())
     }
-
-    /// Visits the sequence of each row, with a hash of the row's other columns.
-    pub(super) fn visit_sequences(&mut self, mut visit: impl FnMut(u64, &mut [u8; 8])) {
-        self.reports.visit_sequences(measure_report, &mut visit);
-        self.timeline.visit_sequences(measure_entry, &mut visit);
-    }
 }
 
 impl TableRows {
@@ -146,63 +139,6 @@ impl TableRows {
         self.count += count;
         self.bytes.extend_from_slice(bytes);
     }
-
-    fn visit_sequences(
-        &mut self,
-        measure: fn(&[u8]) -> Option<RowLayout>,
-        visit: &mut dyn FnMut(u64, &mut [u8; 8]),
-    ) {
-        let mut rest = self.bytes.as_mut_slice();
-        while let Some(layout) = measure(rest) {
-            let (row, next) = rest.split_at_mut(layout.length);
-            let (head, tail) = row.split_at_mut(layout.sequence_offset);
-            if let Some((sequence, tail)) = tail.split_first_chunk_mut::<8>() {
-                visit(xxh3_64_with_seed(tail, xxh3_64(head)), sequence);
-            }
-            rest = next;
-        }
-    }
-}
-
-struct RowLayout {
-    sequence_offset: usize,
-    length: usize,
-}
-
-fn measure_report(rows: &[u8]) -> Option<RowLayout> {
-    let mut reader = Reader(rows);
-    let _device = reader.bytes()?;
-    let _times = reader.take(16)?;
-    let sequence_offset = rows.len() - reader.0.len();
-
-    let _sequence = reader.take(8)?;
-    let _layout = reader.bytes()?;
-    let readings = reader.size()?;
-    reader.take(readings * 8)?;
-    Some(RowLayout {
-        sequence_offset,
-        length: rows.len() - reader.0.len(),
-    })
-}
-
-fn measure_entry(rows: &[u8]) -> Option<RowLayout> {
-    let mut reader = Reader(rows);
-    let _device = reader.bytes()?;
-    let _key_and_times = reader.take(24)?;
-    let sequence_offset = rows.len() - reader.0.len();
-
-    let _sequence_and_kind = reader.take(10)?;
-    for _ in 0..2 {
-        let _state = reader.take(1)?;
-        let _reason = reader.bytes()?;
-        let _since = reader.take(8)?;
-    }
-    let _summary = reader.bytes()?;
-    let _details = reader.bytes()?;
-    Some(RowLayout {
-        sequence_offset,
-        length: rows.len() - reader.0.len(),
-    })
 }
 
 fn put_position(out: &mut Vec<u8>, at: Timestamp, received: Timestamp, sequence: u64) {

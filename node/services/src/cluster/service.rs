@@ -99,8 +99,7 @@ impl ClusterService {
                 .map(describe_clock_skew),
         );
         ailments.extend(self.0.usage.disk_warning());
-        let clickhouse = self.0.history.clickhouse();
-        ailments.extend(clickhouse.and_then(|clickhouse| clickhouse.warning()));
+        ailments.extend(self.0.history.warning());
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at: self.0.started_at,

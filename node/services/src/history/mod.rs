@@ -34,6 +34,8 @@ pub use self::{
 const READERS_MAX: usize = 4;
 /// Shutdown normally needs one write and one fsync.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+const STRANDED_SPOOL: &str = "the folder `history-spool` has undelivered reports: set \
+    `history.clickhouse.urls` again, or delete the folder and restart the node to discard them";
 
 #[derive(Clone, Debug)]
 pub struct HistorySettings {
@@ -50,6 +52,8 @@ pub struct LocalHistory {
     archive: Option<Arc<Archive>>,
     clickhouse: Option<Arc<ClickHouse>>,
     empty_log: erasure::EmptyLogFlag,
+/// An earlier configuration has left rows for ClickHouse on this node.
+has_stranded_spool: bool,
     readers: Arc<Semaphore>,
 }
 
@@ -88,12 +92,17 @@ impl LocalHistory {
             fleet.record_to(Arc::clone(&recorder) as _);
             fleet.observe(recorder);
         }
+
+let spool = data_dir.join(ClickHouseSettings::SPOOL_FOLDER);
+let has_stranded_spool = clickhouse.is_none() && clickhouse::has_undelivered_rows(&spool);
+if has_stranded_spool { tracing::warn!("{STRANDED_SPOOL}"); }
         Ok(Self {
             store,
             inherited,
             archive,
             clickhouse,
             empty_log: erasure::EmptyLogFlag::new(data_dir),
+has_stranded_spool,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         })
     }
@@ -102,10 +111,16 @@ impl LocalHistory {
         self.clickhouse.as_ref()
     }
 
+/// Describes a problem for the node's status.
+pub(crate) fn warning(&self) -> Option<String> {
+if self.has_stranded_spool { return Some(format!("{}{STRANDED_SPOOL}", clickhouse::WARNING_PREFIX)); }
+self.clickhouse()?.warning()
+}
+
     /// Flushes the rows for ClickHouse, and returns whether none of them remains on this node.
     pub(crate) async fn drain_to_clickhouse(&self) -> bool {
         let Some(clickhouse) = &self.clickhouse else {
-            return true;
+            return !self.has_stranded_spool;
         };
         Box::pin(clickhouse.writer.flush()).await;
         !clickhouse.has_backlog()

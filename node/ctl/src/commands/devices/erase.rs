@@ -51,9 +51,14 @@ fn show(erasure: &Value, style: Style) -> CommandOutput {
     } else {
         "pending"
     };
+    let scrub = if erasure.get("scrubbed") == Some(&Value::Bool(true)) {
+        "scrubbed"
+    } else {
+        "not scrubbed yet (see `history.scrub_interval`)"
+    };
     stdout_output(style.render(erasure, |_, _| {
         format!(
-            "the history of {} before {} is erased; its purge from storage is {state}\n",
+            "the history of {} before {} is erased; its purge from the history stores is {state}\nthe Raft logs and state files are {scrub}\n",
             field("device"),
             field("erased_before")
         )

@@ -29,6 +29,8 @@ pub(super) struct HistoryErasure {
     erased_before: Moment,
     /// Whether the data is also removed from the history files of all nodes, from their archives and from ClickHouse.
     purged: bool,
+    /// Whether the latest values and the shadow history are also removed from the Raft logs, snapshots and state files.
+    scrubbed: bool,
 }
 
 impl HistoryErasure {
@@ -37,6 +39,7 @@ impl HistoryErasure {
             device: id.into(),
             erased_before: status.cutoff.into(),
             purged: status.is_purged,
+            scrubbed: status.is_scrubbed,
         }
     }
 }

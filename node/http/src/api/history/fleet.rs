@@ -5,7 +5,6 @@
 
 use std::collections::VecDeque;
 
-use futures_util::future::join_all;
 use umbel_actors::Filter;
 use umbel_core::{
     device::{DeviceRecord, Kind, Presence},
@@ -21,93 +20,120 @@ use umbel_services::{
 };
 
 use super::targets::{DevicePager, targets};
-use crate::{limits::PAGE_MAX, problem::Problem};
+use crate::{api::input::Parameters, limits::PAGE_MAX, problem::Problem};
 
-const LOOKUP_CONCURRENCY: usize = 32;
+/// Extends a device filter.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[expect(dead_code, reason = "describes what `TargetPager::with_deleted` reads")]
+pub(super) struct DeletedParams {
+    /// Also include deleted devices, and all other IDs in history. This scans the whole time range. Default: `false`.
+    #[param(required = false)]
+    include_deleted: bool,
+}
 
-/// Merges the matching devices of the registry with the unregistered IDs in history, in ID order.
+/// Merges the matching devices of the registry with the matching unregistered IDs, in ID order.
 pub(super) struct TargetPager {
     registry: DevicePager,
     registered: VecDeque<Target>,
-    /// `None` if no unregistered ID can match.
-    history: Option<StoredDevices>,
-    next_stored: Option<DeviceId>,
+    /// `None` if no further unregistered ID can match.
+    source: Option<Source>,
+    unregistered: VecDeque<DeviceId>,
+    /// The selected IDs that count toward the limit of a chart. The shards bound the others.
+    pub(super) counted: u64,
+}
+
+/// The origin of the unregistered IDs.
+enum Source {
+    LatestValues,
+    History(Box<HistoryScan>),
 }
 
 impl TargetPager {
-    pub(super) fn new(
-        services: &Services,
-        registry: DevicePager,
-        scope: &Scope,
-        range: TimeRange,
-    ) -> Self {
-        let needs_history = scope.is_unrestricted() && can_match_unregistered(registry.filter());
+    pub(super) fn new(registry: DevicePager, scope: &Scope) -> Self {
+        let can_match = scope.is_unrestricted() && can_match_unregistered(registry.filter());
         Self {
             registry,
             registered: VecDeque::new(),
-            history: needs_history.then(|| StoredDevices::new(services, range)),
-            next_stored: None,
+            source: can_match.then_some(Source::LatestValues),
+            unregistered: VecDeque::new(),
+            counted: 0,
         }
     }
 
-    pub(super) async fn next(
-        &mut self,
-        services: &Services,
-        scope: &Scope,
-        gaps: &mut Gaps,
-    ) -> Result<Option<Vec<Target>>, Problem> {
-        loop {
-            let mut page = Vec::new();
-            let mut unlisted = Vec::new();
-            while page.len() + unlisted.len() < PAGE_MAX {
-                self.refill(services, scope, gaps).await?;
-                let first = self.registered.front().map(|target| target.device.as_str());
-                if let Some(id) = self
-                    .next_stored
-                    .take_if(|id| first.is_none_or(|first| id.as_str() < first))
-                {
-                    unlisted.push(id);
-                } else if let Some(target) = self.registered.pop_front() {
-                    self.next_stored.take_if(|id| id.as_str() == target.device);
-                    page.push(target);
-                } else {
-                    break;
-                }
-            }
-            if page.is_empty() && unlisted.is_empty() {
-                return Ok(None);
-            }
-
-            let query = self.registry.filter().query.as_ref();
-            let unregistered = select_unregistered(services, query, unlisted).await?;
-            page.extend(unregistered.into_iter().map(|id| Target {
-                device: id.into(),
-                since: Timestamp::default(),
-            }));
-            if !page.is_empty() {
-                page.sort_by(|one, other| one.device.cmp(&other.device));
-                return Ok(Some(page));
-            }
+    /// Applies [`DeletedParams`].
+    pub(super) fn with_deleted(mut self, services: &Services, parameters: &Parameters, range: TimeRange) -> Result<Self, Problem> {
+        if parameters.flag("include_deleted")? && self.source.is_some() {
+            self.source = Some(Source::History(Box::new(HistoryScan {
+                stored: StoredDevices::new(services, range),
+                registry: DevicePager::new(Filter::default(), None),
+                registered: Vec::new(),
+            })));
         }
+        Ok(self)
     }
 
-    async fn refill(
-        &mut self,
-        services: &Services,
-        scope: &Scope,
-        gaps: &mut Gaps,
-    ) -> Result<(), Problem> {
+    pub(super) async fn next(&mut self, services: &Services, scope: &Scope, gaps: &mut Gaps) -> Result<Option<Vec<Target>>, Problem> {
+        let mut page = Vec::new();
+        while page.len() < PAGE_MAX {
+            self.refill(services, scope, gaps).await?;
+            let first = self.registered.front().map(|target| target.device.as_str());
+            if let Some(id) = self.unregistered.pop_front_if(|id| first.is_none_or(|first| id.as_str() < first)) {
+                page.push(Target { device: id.into(), since: Timestamp::default() });
+            } else if let Some(target) = self.registered.pop_front() {
+                self.unregistered.pop_front_if(|id| id.as_str() == target.device);
+                self.counted += 1;
+                page.push(target);
+            } else {
+                break;
+            }
+        }
+        Ok((!page.is_empty()).then_some(page))
+    }
+
+    async fn refill(&mut self, services: &Services, scope: &Scope, gaps: &mut Gaps) -> Result<(), Problem> {
         if self.registered.is_empty()
             && let Some(devices) = self.registry.next(services, scope).await?
         {
             self.registered = targets(&devices, scope).into();
         }
-        if self.next_stored.is_none()
-            && let Some(history) = &mut self.history
-        {
-            self.next_stored = history.next(services, gaps).await?;
+
+        let query = self.registry.filter().query.as_ref();
+        match &mut self.source {
+            Some(Source::LatestValues) => {
+                self.unregistered = services.history.unregistered_ids(gaps).await.into();
+                self.unregistered.retain(|id| is_selected(query, id));
+                self.source = None;
+            },
+            Some(Source::History(scan)) => {
+                while self.unregistered.is_empty() && let Some(id) = scan.stored.next(services, gaps).await? {
+                    if is_selected(query, &id) && !scan.is_registered(services, scope, &id).await? {
+                        self.counted += 1;
+                        self.unregistered.push_back(id);
+                    }
+                }
+            },
+            None => {},
         }
         Ok(())
+    }
+}
+
+struct HistoryScan {
+    stored: StoredDevices,
+    /// Unfiltered, so that a device which `NOT site:hq` excludes does not look unregistered.
+    registry: DevicePager,
+    /// The current page of `registry`.
+    registered: Vec<DeviceId>,
+}
+
+impl HistoryScan {
+    /// The IDs must ascend from call to call.
+    async fn is_registered(&mut self, services: &Services, scope: &Scope, id: &DeviceId) -> Result<bool, Problem> {
+        while self.registered.last() < Some(id) && let Some(devices) = self.registry.next(services, scope).await? {
+            self.registered = devices.into_iter().map(|device| device.id).collect();
+        }
+        Ok(self.registered.binary_search(id).is_ok())
     }
 }
 
@@ -122,26 +148,8 @@ fn can_match_unregistered(filter: &Filter) -> bool {
             .is_none_or(|query| !query.excludes(&Unregistered(None)))
 }
 
-/// Selects among the IDs that the registry has not listed for `query`.
-async fn select_unregistered(
-    services: &Services,
-    query: Option<&Query>,
-    mut ids: Vec<DeviceId>,
-) -> Result<Vec<DeviceId>, Problem> {
-    ids.retain(|id| query.is_none_or(|query| query.matches(&Unregistered(Some(id.as_str())))));
-
-    // The registry also omits the devices that a filter such as `NOT site:hq` excludes.
-    let mut selected = Vec::new();
-    for batch in ids.chunks(LOOKUP_CONCURRENCY) {
-        let lookups: Vec<_> = batch.iter().map(|id| services.devices.get(id)).collect();
-        let records = join_all(lookups).await;
-        for (id, record) in batch.iter().zip(records) {
-            if record?.is_none() {
-                selected.push(id.clone());
-            }
-        }
-    }
-    Ok(selected)
+fn is_selected(query: Option<&Query>, id: &DeviceId) -> bool {
+query.is_none_or(|query| query.matches(&Unregistered(Some(id.as_str()))))
 }
 
 /// The fields of an ID without a record. `None` stands for any such ID.

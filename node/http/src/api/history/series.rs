@@ -12,7 +12,7 @@ use umbel_services::{
 };
 
 use super::{
-    fleet::TargetPager,
+    fleet::{DeletedParams, TargetPager},
     input::{self, Cursor, SAMPLES_MAX, StepParams, TimeRangeParams},
     model::{Metric, Metrics, Point, Series},
     steps::Run,
@@ -106,14 +106,14 @@ pub(super) async fn of_device(
 /// Get the history of a metric across devices.
 ///
 /// Aggregates all samples of the devices that currently match a filter, such as a site or a query. The default is the last 24
-/// hours in at most 500 steps. An unregistered or deleted ID with values counts as a device without attributes.
+/// hours in at most 500 steps. An unregistered ID with values counts as a device without attributes.
 #[umbel_macros::route(
     get,
     path = "/api/v1/history",
     permission = Scoped(Devices, Read),
     operation_id = "getFleetHistory",
     tag = "history",
-    params(MetricParams, DeviceFilterParams, DeviceQueryParams, TimeRangeParams, StepParams),
+    params(MetricParams, DeviceFilterParams, DeviceQueryParams, DeletedParams, TimeRangeParams, StepParams),
     responses((status = 200, description = "The time series", body = Series), CommonErrors)
 )]
 pub(super) async fn of_fleet(
@@ -128,12 +128,12 @@ pub(super) async fn of_fleet(
     let step = input::aggregate_step(&parameters, range)?;
     let (range, runs) = input::split_into_steps(&parameters, range, step)?;
     let registry = DevicePager::bounded(services, filter, &scope).await?;
-    let mut fleet = TargetPager::new(services, registry, &scope, range);
+    let mut fleet = TargetPager::new(registry, &scope).with_deleted(services, &parameters, range)?;
     let (mut inquiry, mut all, mut count) =
         (HistoryReader::new(services), QueryResult::default(), 0);
     while let Some(devices) = fleet.next(services, &scope, &mut inquiry.gaps).await? {
         count += devices.len();
-        check_count(count as u64)?;
+        check_count(fleet.counted)?;
         let metrics = [metric.clone()];
         add_runs(&mut inquiry, &mut all, (&devices, &metrics), &runs).await?;
     }
@@ -199,19 +199,20 @@ pub(super) async fn metrics_of_fleet(
     let filter = parse_device_filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
 
-    let first = DevicePager::new(filter.clone(), None)
-        .next(services, &scope)
-        .await?;
-    let mut devices = targets(&first.unwrap_or_default(), &scope);
-    // A large fleet fills the page without a scan for unregistered IDs.
-    if devices.len() < PAGE_MAX {
-        let registry = DevicePager::new(filter, None);
-        let mut fleet = TargetPager::new(services, registry, &scope, input::aligned(range, HOUR));
-        // The query of the metrics reports the same gaps.
-        let page = fleet.next(services, &scope, &mut Gaps::default()).await?;
-        devices = page.unwrap_or_default();
-    }
-    Ok(Json(metrics(&context, devices, range).await?).into_response())
+let first = DevicePager::new(filter.clone(), None).next(services, &scope).await?;
+let mut devices = targets(&first.unwrap_or_default(), &scope);
+let mut gaps = Gaps::default();
+// Unregistered IDs must not displace registered devices.
+if devices.len() < PAGE_MAX {
+let mut fleet = TargetPager::new(DevicePager::new(filter, None), &scope);
+devices.extend(fleet.next(services, &scope, &mut gaps).await?.unwrap_or_default());
+devices.sort_by(|one, other| one.device.cmp(&other.device));
+devices.dedup_by(|one, other| one.device == other.device);
+}
+
+let mut listed = metrics(&context, devices, range).await?;
+listed.gaps.missing_nodes.extend(gaps.missing_nodes);
+Ok(Json(listed).into_response())
 }
 
 async fn metrics(

@@ -38,7 +38,10 @@ use crate::{
     events::peers::{MediaRequest, MediaResponse},
     feed::peers::{EventBatch, PollFeed},
     history::{
-        erasure::rpc::{AnnounceErasure, GetPurged},
+        erasure::{
+            rpc::{AnnounceErasure, GetPurged},
+            scrub::ScrubNode,
+        },
         inherited::{InheritedRequest, InheritedResponse},
         service::{LocalResult, QueryHistory, QueryLocalHistory},
     },
@@ -84,6 +87,7 @@ requests! {
         AnnounceErasure(AnnounceErasure) since V0_4,
         Purged(GetPurged) since V0_4,
         ApplyInlinePolicies(ApplyInlinePolicies) since V0_4,
+        Scrub(ScrubNode) since V0_4,
     }
 }
 

@@ -682,3 +682,15 @@ fn the_erasure_requests_keep_their_encoding() {
         "210201",
     );
 }
+
+#[test]
+fn the_scrub_request_keeps_its_encoding() {
+    use crate::history::erasure::scrub::{ScrubNode, ScrubStep};
+
+    let request = ScrubNode {
+        step: ScrubStep::Rewrite,
+        applied: [(2, 3)].into(),
+        cutoff: Timestamp::from_millis(5),
+    };
+    assert_encoding(&NodeRequest::Scrub(request), "230101020305");
+}

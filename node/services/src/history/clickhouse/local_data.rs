@@ -1,7 +1,7 @@
 //! Each node that records to ClickHouse publishes which history its own disk still holds. Without
 //! this record, every node that is down or lost would count as a gap.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
@@ -57,7 +57,10 @@ impl HistoryService {
             fleet: self.fleet.clone(),
             published: None,
         };
-        let task = Task::new("history_local_data").every(INTERVAL);
+        let mut task = Task::new("history_local_data").every(INTERVAL);
+if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
+task = task.on(Arc::clone(&clickhouse.writer.needs_announcement));
+}
         task.spawn(publisher, |publisher| Box::pin(publisher.run()))
     }
 
@@ -99,7 +102,7 @@ impl Publisher {
             .history
             .clickhouse()
             .filter(|clickhouse| clickhouse.settings.is_backend);
-        let has_backlog = backend.is_some_and(|clickhouse| clickhouse.has_backlog());
+        let has_backlog = backend.is_some_and(|clickhouse| clickhouse.writer.begin_announcement());
         let is_current = self
             .published
             .is_some_and(|record| record.has_backlog == has_backlog);
@@ -111,9 +114,10 @@ impl Publisher {
         self.published = None;
         let kv = self.fleet.kv()?;
         let key = LocalData::key(local.nodes.me());
-        let Ok(stored) = kv.get(&key).await else {
-            return Ok(Next::Scheduled);
-        };
+let stored = match kv.get(&key).await {
+Err(_) if !has_backlog => return Ok(Next::Scheduled),
+stored => stored?,
+};
         let earlier = LocalData::parse(stored.as_deref());
         let record = if backend.is_some() {
             Some(self.describe(earlier, has_backlog).await?)
@@ -128,6 +132,9 @@ impl Publisher {
                 return Ok(Next::Scheduled);
             }
         }
+if let Some(clickhouse) = backend {
+clickhouse.writer.complete_announcement(has_backlog);
+}
         self.published = record;
         Ok(record.map_or(Next::Stop, |_| Next::Scheduled))
     }

@@ -8,6 +8,7 @@
 //! The embedded store keeps running, and a query merges both. A switch therefore copies nothing.
 
 mod client;
+mod identity;
 mod local_data;
 mod maintenance;
 mod probe;
@@ -25,11 +26,12 @@ use umbel_actors::tasks::TaskHandle;
 use umbel_core::cluster::Release;
 use umbel_history::{
     LimitExceeded, Query, QueryResult,
-    clickhouse::{ReadStep, Statement},
+    clickhouse::{ReadStep, Statement, maintain::{SYNC_REPORTS, SYNC_TIMELINE}},
 };
 use umbel_storage::nodes::Nodes;
 
 pub(crate) use self::client::ClickHouseError;
+pub(super) use self::spool::has_undelivered_rows;
 pub use self::{client::ClickHouseConnection, local_data::LocalData};
 use self::{
     client::{BACKGROUND_TIMEOUT, Client, QUERY_TIMEOUT, TIMEOUT_EXCEEDED},
@@ -51,6 +53,11 @@ pub struct ClickHouseSettings {
     pub spool_bytes_max: u64,
     /// The retention periods, and the disk space that the spool leaves free.
     pub store: umbel_history::Config,
+}
+
+impl ClickHouseSettings {
+/// Relative to the data directory.
+pub const SPOOL_FOLDER: &str = "history-spool";
 }
 
 pub struct ClickHouse {
@@ -109,6 +116,9 @@ impl ClickHouse {
         &self,
         statement: &Statement,
     ) -> Result<Vec<Bytes>, ClickHouseError> {
+// Fails if the database belongs to another cluster.
+self.client.first_usable(QUERY_TIMEOUT).await?;
+
         let mut requests = Vec::new();
         for replica in self.client.replicas() {
             requests.push(replica.execute(statement, BACKGROUND_TIMEOUT));
@@ -132,17 +142,24 @@ impl ClickHouse {
             ..QueryResult::default()
         };
 
+let sync = match query {
+Query::Samples { .. } | Query::Series { .. } | Query::Devices { .. } => SYNC_REPORTS,
+Query::Timeline { .. } | Query::FirstChanges { .. } | Query::Outages { .. } => SYNC_TIMELINE,
+};
+// The caller of a listing splits the time range after `Size`.
+let timed_out = if matches!(query, Query::Devices { .. }) { LimitExceeded::Size } else { LimitExceeded::Time };
+
         let mut result = QueryResult::default();
         for step in ReadStep::plan(query) {
             if Instant::now() > deadline {
-                return Ok(exceeded(LimitExceeded::Time));
+                return Ok(exceeded(timed_out));
             }
-            let response = match self.client.execute(&step.statement(), QUERY_TIMEOUT).await {
+            let response = match self.client.read(sync, &step.statement()).await {
                 Err(ClickHouseError::TooLarge) => return Ok(exceeded(LimitExceeded::Size)),
                 Err(ClickHouseError::Server {
                     code: TIMEOUT_EXCEEDED,
                     ..
-                }) => return Ok(exceeded(LimitExceeded::Time)),
+                }) => return Ok(exceeded(timed_out)),
                 response => response?,
             };
             if step

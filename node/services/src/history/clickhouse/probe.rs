@@ -11,9 +11,7 @@ use umbel_history::clickhouse::{
     maintain::{CREATE_DATABASE, MIGRATIONS, REPLICA_STATUS, VERSION},
 };
 
-use super::client::{
-    ClickHouseError, Client, Health, QUERY_TIMEOUT, Replica, UNKNOWN_DATABASE, UNKNOWN_TABLE,
-};
+use super::{client::{ClickHouseError, Client, Health, QUERY_TIMEOUT, Replica, UNKNOWN_DATABASE, UNKNOWN_TABLE}, identity::check_owner};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const BACKOFF: Backoff = Backoff {
@@ -34,9 +32,10 @@ pub(super) fn start(client: &Arc<Client>) -> TaskHandle {
 }
 
 async fn probe_all(client: &Client) -> TaskResult {
+let Some(identity) = client.identity.get() else { return Ok(Next::Scheduled); };
     let mut probes = Vec::new();
     for replica in client.replicas() {
-        probes.push(probe(replica));
+        probes.push(probe(replica, identity));
     }
     for result in join_all(probes).await {
         result?;
@@ -44,12 +43,12 @@ async fn probe_all(client: &Client) -> TaskResult {
     Ok(Next::Scheduled)
 }
 
-async fn probe(replica: Replica<'_>) -> Result<(), TaskError> {
-    let mut result = check(replica).await;
+async fn probe(replica: Replica<'_>, identity: &str) -> Result<(), TaskError> {
+    let mut result = check(replica, identity).await;
     // Nodes that start together can collide in a migration.
     if matches!(result, Err(ClickHouseError::Server { .. })) {
         sleep(BACKOFF.first).await;
-        result = check(replica).await;
+        result = check(replica, identity).await;
     }
 
     replica.set_health(match &result {
@@ -59,8 +58,9 @@ async fn probe(replica: Replica<'_>) -> Result<(), TaskError> {
     result.map_err(|error| TaskError::Failed(format!("{}: {error}", replica.url)))
 }
 
-async fn check(replica: Replica<'_>) -> Result<(), ClickHouseError> {
+async fn check(replica: Replica<'_>, identity: &str) -> Result<(), ClickHouseError> {
     let version = prepare_database(replica).await?;
+if version > 0 { check_owner(replica, identity).await?; }
     for sql in MIGRATIONS.get(version as usize..).unwrap_or_default() {
         replica.execute(&Statement::new(sql), QUERY_TIMEOUT).await?;
     }
@@ -68,7 +68,9 @@ async fn check(replica: Replica<'_>) -> Result<(), ClickHouseError> {
     let status = replica
         .execute(&Statement::new(REPLICA_STATUS), PROBE_TIMEOUT)
         .await?;
-    check_replication(&status, replica.client.connection.is_replicated)
+    check_replication(&status, replica.client.connection.is_replicated)?;
+if version == 0 { check_owner(replica, identity).await?; }
+Ok(())
 }
 
 /// Creates the database if it is missing. Returns the number of applied migrations.

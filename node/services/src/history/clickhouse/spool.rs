@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -23,6 +23,11 @@ use umbel_storage::space::file_system_probe;
 use super::ClickHouseSettings;
 
 const READ_BYTES: u64 = 4 << 20;
+
+/// An unreadable spool may have rows.
+pub(in crate::history) fn has_undelivered_rows(folder: &Path) -> bool {
+folder.exists() && !Spool::open(folder).is_ok_and(|spool| spool.waiting().0 == 0)
+}
 
 pub(super) struct RowSpool {
     folder: PathBuf,

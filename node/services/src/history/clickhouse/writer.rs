@@ -7,14 +7,14 @@ use futures_util::future::join;
 use metrics::{counter, gauge};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Mutex as AsyncMutex, Notify},
+    sync::{Mutex as AsyncMutex, Notify, watch},
     time::{Instant, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle};
 use umbel_core::streams::{NotStored, OnStored};
 use umbel_history::{
-    clickhouse::{Rows, Unconfirmed},
+    clickhouse::Rows,
     metrics::{CLICKHOUSE_FAILING, DROPPED, NO_ROOM, QUEUE_FULL, UNAVAILABLE, WRITE_FAILED},
 };
 
@@ -34,8 +34,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// Time after which a failed insert no longer describes the server.
 const FAILURE_TTL: Duration = Duration::from_mins(1);
-/// The longest time for which a gateway retries a rejected report.
-const RETRY_PERIOD: Duration = Duration::from_mins(10);
+/// Covers all replicas.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(in crate::history) struct Writer {
     client: Arc<Client>,
@@ -43,8 +44,10 @@ pub(in crate::history) struct Writer {
     acknowledges_spooled: bool,
     queue: Mutex<Queue>,
     has_rows: Arc<Notify>,
-    /// Locked during a flush.
-    rejected: AsyncMutex<Rejected>,
+    flush_lock: AsyncMutex<()>,
+    /// Whether the committed `LocalData` of this node shows a backlog.
+    is_announced: watch::Sender<bool>,
+    pub(super) needs_announcement: Arc<Notify>,
     /// Set if the last insert failed.
     failure: Mutex<Option<Failure>>,
     /// Cancels all inserts, so that their rows reach the spool before the process exits.
@@ -65,12 +68,6 @@ struct Batch {
     unawaited: Rows,
 }
 
-#[derive(Default)]
-struct Rejected {
-    rows: Unconfirmed,
-    last_at: Option<Instant>,
-}
-
 struct Failure {
     at: Instant,
     cause: String,
@@ -84,7 +81,9 @@ impl Writer {
             acknowledges_spooled: settings.acknowledges_spooled,
             queue: Mutex::default(),
             has_rows: Arc::default(),
-            rejected: AsyncMutex::default(),
+            flush_lock: AsyncMutex::default(),
+is_announced: watch::Sender::new(false),
+needs_announcement: Arc::default(),
             failure: Mutex::default(),
             abort: CancellationToken::new(),
         }
@@ -160,25 +159,11 @@ impl Writer {
 
     /// Inserts, spools or rejects all queued rows.
     pub(in crate::history) async fn flush(&self) {
-        let mut rejected = self.rejected.lock().await;
-        if rejected
-            .last_at
-            .is_some_and(|at| at.elapsed() > RETRY_PERIOD)
-        {
-            *rejected = Rejected::default();
-        }
-        let Queue { mut batch, waiters } = mem::take(&mut *self.queue.lock());
-        let claimed = rejected.rows.claim(&mut batch.awaited);
+let _flushing = self.flush_lock.lock().await;
+let Queue { batch, waiters } = mem::take(&mut *self.queue.lock());
 
-        let inserted = Box::pin(self.insert_batch(&batch)).await;
-        let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
-        if !is_stored {
-            rejected.last_at = Some(Instant::now());
-            rejected.rows.release(claimed);
-            if !matches!(inserted, Err(ClickHouseError::Unusable(_))) {
-                rejected.rows.remember(batch.awaited);
-            }
-        }
+let inserted = Box::pin(self.insert_batch(&batch)).await;
+let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
 
         for on_stored in waiters {
             on_stored(is_stored.then_some(()).ok_or(NotStored));
@@ -192,7 +177,13 @@ impl Writer {
         }
         let mut rows = batch.awaited.clone();
         rows.extend(&batch.unawaited);
-        self.insert(&rows, INSERT_TIMEOUT).await
+let inserted = timeout(BATCH_TIMEOUT, self.insert(&rows, INSERT_TIMEOUT)).await;
+inserted.unwrap_or_else(|_elapsed| {
+let error = ClickHouseError::Transport("the insert timed out".to_owned());
+self.record_result(Some(&error));
+self.client.needs_probe.notify_one();
+Err(error)
+})
     }
 
     async fn insert(&self, rows: &Rows, limit: Duration) -> Result<(), ClickHouseError> {
@@ -226,11 +217,37 @@ impl Writer {
     /// Returns whether the awaited rows are stored.
     async fn spool_batch(&self, batch: &Batch) -> bool {
         self.spool_rows(&batch.unawaited).await;
-        if self.acknowledges_spooled || batch.awaited.count() == 0 {
-            return self.spool_rows(&batch.awaited).await;
-        }
+if batch.awaited.count() == 0 { return true; }
+if self.acknowledges_spooled {
+return self.spool_rows(&batch.awaited).await && self.wait_for_announcement().await;
+}
         count_dropped(&batch.awaited, UNAVAILABLE);
         false
+    }
+
+    /// Without the announcement, queries would look complete after the loss of this node's disk.
+    async fn wait_for_announcement(&self) -> bool {
+        self.needs_announcement.notify_one();
+        let mut state = self.is_announced.subscribe();
+        let announced = async {
+            state.wait_for(|is_announced| *is_announced || !self.has_backlog()).await.is_ok()
+        };
+        timeout(ANNOUNCEMENT_TIMEOUT, announced).await.unwrap_or(false)
+    }
+
+    /// Returns whether there is a backlog to announce. If not, later rows wait for a new announcement.
+    pub(super) fn begin_announcement(&self) -> bool {
+        let mut has_backlog = false;
+        // The lock orders this check with the one in `wait_for_announcement`.
+        self.is_announced.send_modify(|is_announced| {
+            has_backlog = self.has_backlog();
+            *is_announced &= has_backlog;
+        });
+        has_backlog
+    }
+
+    pub(super) fn complete_announcement(&self, has_backlog: bool) {
+        self.is_announced.send_replace(has_backlog);
     }
 
     async fn spool_rows(&self, rows: &Rows) -> bool {

@@ -7,6 +7,7 @@
 mod clickhouse;
 mod empty_flag;
 pub(crate) mod rpc;
+pub(crate) mod scrub;
 mod task;
 
 use std::{
@@ -51,6 +52,8 @@ pub struct ErasureStatus {
     pub cutoff: Timestamp,
     /// The data has also left the history stores and their archives.
     pub is_purged: bool,
+    /// The data has also left the Raft logs, snapshots and state files.
+    pub is_scrubbed: bool,
 }
 
 pub struct Erasures {
@@ -125,6 +128,7 @@ impl Erasures {
         Ok(ErasureStatus {
             cutoff,
             is_purged: false,
+            is_scrubbed: false,
         })
     }
 
@@ -137,6 +141,7 @@ impl Erasures {
         Ok(log.latest(device.as_str()).map(|erasure| ErasureStatus {
             cutoff: erasure.cutoff,
             is_purged: erasure.number <= log.progress().purged,
+            is_scrubbed: erasure.number <= log.progress().scrubbed,
         }))
     }
 

@@ -29,7 +29,7 @@ use umbel_services::{
 
 use self::format::Format;
 use super::{
-    fleet::TargetPager,
+    fleet::{DeletedParams, TargetPager},
     input::{self, SAMPLES_MAX, StepParams, TimeRangeParams},
     targets::{DevicePager, Subject},
     time_range::DAY,
@@ -76,7 +76,7 @@ struct ExportParams {
     permission = Scoped(Devices, Read),
     operation_id = "exportHistory",
     tag = "history",
-    params(ExportParams, DeviceFilterParams, DeviceQueryParams, TimeRangeParams, StepParams),
+    params(ExportParams, DeviceFilterParams, DeviceQueryParams, DeletedParams, TimeRangeParams, StepParams),
     responses(
         (status = 200, description = "One line per sample or step",
             content((String = "text/csv"), (String = "application/x-ndjson"))),
@@ -115,7 +115,8 @@ pub(super) async fn download(
         from: runs.first().map_or(range.from, |(first, _)| first.from),
         to: runs.last().map_or(range.to, |(last, _)| last.to),
     };
-    let fleet = TargetPager::new(&services, DevicePager::new(filter, None), &scope, whole);
+    let fleet = TargetPager::new(DevicePager::new(filter, None), &scope);
+let fleet = fleet.with_deleted(&services, &parameters, whole)?;
     let mut export = Export {
         _permit: context.stream_slot(&principal)?,
         context,

@@ -1,0 +1,1 @@
+INSERT INTO claims SELECT {identity:String}, toUnixTimestamp64Micro(now64(6))

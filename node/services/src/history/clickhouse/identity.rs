@@ -1,0 +1,74 @@
+//! Keeps two clusters out of one database, where each would read and expire the other's history.
+
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    sync::Arc,
+    time::Duration,
+};
+
+use umbel_actors::{
+    FleetRouter, KvStore,
+    tasks::{Next, Task, TaskHandle, TaskResult},
+};
+use umbel_history::clickhouse::{RowReader, Statement, maintain::{CLAIM, OWNER}};
+
+use super::client::{ClickHouseError, Client, QUERY_TIMEOUT, Replica};
+use crate::history::HistoryService;
+
+/// Unlike the cluster ID, this value survives a restore.
+const KEY: &str = "history/cluster-identity";
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+struct Loader {
+    fleet: FleetRouter,
+    client: Arc<Client>,
+}
+
+impl HistoryService {
+    /// The node does not connect to ClickHouse before this task ends.
+    pub fn load_cluster_identity(&self) -> Option<TaskHandle> {
+        let loader = Loader {
+            fleet: self.fleet.clone(),
+            client: Arc::clone(&self.cluster.0.history.clickhouse()?.client),
+        };
+        let task = Task::new("clickhouse_identity").every(RETRY_INTERVAL);
+        Some(task.spawn(loader, |loader| Box::pin(loader.run())))
+    }
+}
+
+impl Loader {
+    async fn run(&self) -> TaskResult {
+        let proposed = format!("{:016x}", RandomState::new().hash_one(KEY));
+        let kv = self.fleet.kv()?;
+        let Some(identity) = kv.swap(KEY, None, proposed, KvStore::FOREVER).await? else {
+            return Ok(Next::Scheduled);
+        };
+        self.client.set_identity(identity);
+        Ok(Next::Stop)
+    }
+}
+
+/// Claims a database that has no owner.
+pub(super) async fn check_owner(replica: Replica<'_>, identity: &str) -> Result<(), ClickHouseError> {
+    let mut owner = read_owner(replica).await?;
+    if owner.is_empty() {
+        let claim = Statement::new(CLAIM).text("identity", identity);
+        replica.execute(&claim, QUERY_TIMEOUT).await?;
+        owner = read_owner(replica).await?;
+    }
+    if owner == identity {
+        return Ok(());
+    }
+
+    let database = &replica.client.connection.database;
+    Err(ClickHouseError::Unusable(format!(
+        "the database `{database}` belongs to another Umbel cluster: change `history.clickhouse.database`, \
+         or truncate its table `claims` if that cluster no longer exists"
+    )))
+}
+
+async fn read_owner(replica: Replica<'_>) -> Result<String, ClickHouseError> {
+    let response = replica.execute(&Statement::new(OWNER), QUERY_TIMEOUT).await?;
+    let owner = RowReader::new(&response).text();
+    owner.map(str::to_owned).ok_or(ClickHouseError::Malformed)
+}

@@ -1,0 +1,226 @@
+//! Removes the bytes of erased latest values and shadow history from the Raft log, the snapshots
+//! and the state. The owner of the erasure log runs each step on one node at a time.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use anyhow::{Result, anyhow, ensure};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout};
+use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
+use umbel_core::{
+    ids::{NodeId, ShardId},
+    time::Timestamp,
+};
+
+use super::{Erasures, task::end_of_pause};
+use crate::cluster::{ClusterService, rpc::NodeRpc};
+
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+const RETRY_PAUSE: Duration = Duration::from_mins(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const NODE_TIMEOUT: Duration = Duration::from_hours(6);
+/// A row of the change log can hold a fragment of a slightly older record.
+const CHANGE_MARGIN: Duration = Duration::from_mins(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum ScrubStep {
+    /// Runs on all nodes first, so that a rewritten node receives no old snapshot.
+    Compact,
+    Rewrite,
+}
+
+/// Runs one step of a scrub. Idempotent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ScrubNode {
+    pub(crate) step: ScrubStep,
+    /// The applied index of each shard's owner. A replica that reaches it has deleted the rows.
+    pub(crate) applied: BTreeMap<u16, u64>,
+    /// Changes up to this time can hold erased data.
+    pub(crate) cutoff: Timestamp,
+}
+
+impl NodeRpc for ScrubNode {
+    type Reply = bool;
+
+    async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
+        let shards = &cluster.0.shards;
+        for shard in shards.hosted() {
+            if shard != ShardId::META {
+                self.ensure_deleted(cluster, shard).await?;
+            }
+        }
+
+        Box::pin(shards.compact_logs()).await?;
+        if self.step == ScrubStep::Rewrite {
+            shards.rewrite_files().await?;
+        }
+        Ok(true)
+    }
+}
+
+impl ScrubNode {
+    async fn ensure_deleted(&self, cluster: &ClusterService, shard: ShardId) -> Result<(), String> {
+        let target = self.applied.get(&shard.0);
+        let target = target.ok_or_else(|| format!("shard {shard} has no owner"))?;
+        let applied = cluster.0.shards.applied(shard);
+        let mut applied = applied.ok_or_else(|| format!("shard {shard} has moved"))?;
+        let caught_up = async { applied.wait_for(|index| index >= target).await.is_ok() };
+        if !timeout(CATCH_UP_TIMEOUT, caught_up).await.unwrap_or(false) {
+            return Err(format!(
+                "the replica of shard {shard} lags behind its owner"
+            ));
+        }
+
+        match cluster.0.fleet.oldest_stored_change(shard) {
+            Ok(Some(oldest)) if oldest <= self.cutoff => Err(format!(
+                "the change log of shard {shard} has records from before the erasure: check for a sink or a rule with a backlog"
+            )),
+            Ok(_) => Ok(()),
+            Err(error) => Err(format!(
+                "cannot read the change log of shard {shard}: {error}"
+            )),
+        }
+    }
+}
+
+struct Scrubber {
+    erasures: Arc<Erasures>,
+    interval: Duration,
+    changes_keep: Duration,
+    /// The position that the current scrub reaches. A retry keeps it, and skips `finished`.
+    target: u64,
+    finished: BTreeSet<(ScrubStep, NodeId)>,
+    next_attempt: Instant,
+    /// The task keeps failing between attempts, so that its alert fires.
+    outcome: Result<(), String>,
+}
+
+impl Erasures {
+    /// Starts the scrub task, unless `interval` is zero.
+    pub fn start_scrub(
+        self: &Arc<Self>,
+        interval: Duration,
+        changes_keep: Duration,
+    ) -> Option<TaskHandle> {
+        if interval.is_zero() {
+            return None;
+        }
+        let scrubber = Scrubber {
+            erasures: Arc::clone(self),
+            interval,
+            changes_keep,
+            target: 0,
+            finished: BTreeSet::new(),
+            next_attempt: Instant::now(),
+            outcome: Ok(()),
+        };
+        let period = interval.clamp(Duration::from_secs(1), CHECK_INTERVAL);
+        let task = Task::new("erasure_scrub").every(period);
+        Some(task.spawn(scrubber, |scrubber| Box::pin(scrubber.run())))
+    }
+}
+
+impl Scrubber {
+    async fn run(&mut self) -> TaskResult {
+        let Some(target) = self.due_target() else {
+            return Ok(Next::Scheduled);
+        };
+        if self.target <= self.erasures.log().progress().scrubbed {
+            self.target = target;
+            self.finished.clear();
+        }
+
+        let began = Instant::now();
+        if began >= self.next_attempt {
+            let outcome = Box::pin(self.scrub()).await;
+            self.outcome = outcome.map_err(|error| format!("cannot scrub erased data: {error:#}"));
+            let pause = end_of_pause(began, RETRY_PAUSE).duration_since(Instant::now());
+            self.next_attempt = Instant::now() + pause.min(self.interval);
+        }
+        self.outcome.clone().map_err(TaskError::Failed)?;
+        Ok(Next::Scheduled)
+    }
+
+    fn margin(&self) -> Duration {
+        CHANGE_MARGIN.min(self.changes_keep)
+    }
+
+    fn due_target(&self) -> Option<u64> {
+        let fleet = self.erasures.fleet.local();
+        if !fleet.owns_erasure_log() || !self.erasures.is_supported() {
+            return None;
+        }
+        // Other alerts report an unreadable shard.
+        fleet.load_local_erasures().ok()?;
+
+        // The retention of the change log runs up to two margins late.
+        let delay = self.changes_keep.saturating_add(3 * self.margin());
+        let delay = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
+        let now = self.erasures.cluster.0.clock.shared();
+        let trimmed = Timestamp::from_millis(now.millis().saturating_sub(delay));
+        self.erasures.log().due_scrub(trimmed, self.interval)
+    }
+
+    async fn scrub(&mut self) -> Result<()> {
+        let erasures = Arc::clone(&self.erasures);
+        let cluster = &erasures.cluster;
+        let fleet = erasures.fleet.local();
+        while let Some((step, node)) = self.next_step() {
+            ensure!(fleet.owns_erasure_log(), "shard 0 has a new owner");
+            ensure_safe(cluster, node).await?;
+
+            let request = ScrubNode {
+                step,
+                applied: applied_by_owners(cluster).await,
+                cutoff: Timestamp::from_millis(self.target) + self.margin(),
+            };
+            let response = cluster.call(node, request, NODE_TIMEOUT).await;
+            response.map_err(|error| anyhow!("node {node}: {error}"))?;
+            tracing::info!(%node, ?step, "finished a step of the scrub of erased data");
+            self.finished.insert((step, node));
+        }
+        Ok(fleet.mark_scrubbed(self.target).await?)
+    }
+
+    /// Reads the map again, because a node can join during the scrub.
+    fn next_step(&self) -> Option<(ScrubStep, NodeId)> {
+        let cluster = &self.erasures.cluster;
+        let map = cluster.0.control_plane.map();
+        let holders = map
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.profile.roles.shards);
+        holders
+            .flat_map(|(id, _)| [(ScrubStep::Compact, *id), (ScrubStep::Rewrite, *id)])
+            .filter(|step| !self.finished.contains(step))
+            .min()
+    }
+}
+
+/// A step stops nothing, but it loads the disk, and an I/O error in the Raft log ends the node.
+async fn ensure_safe(cluster: &ClusterService, node: NodeId) -> Result<()> {
+    let status = cluster.cluster().await;
+    // With one or two replicas, no node is ever safe to stop.
+    let is_healthy = status.nodes_up == status.nodes && status.shards_ok == status.shards;
+    ensure!(
+        is_healthy || status.safe_to_stop.contains(&node.0),
+        "the cluster is degraded and depends on node {node}: run `umbel ctl node safe-to-stop {node}`"
+    );
+    Ok(())
+}
+
+async fn applied_by_owners(cluster: &ClusterService) -> BTreeMap<u16, u64> {
+    let shards = cluster.shards().await;
+    let applied = shards.iter().filter_map(|shard| {
+        let owner = shard
+            .copies
+            .iter()
+            .find(|replica| Some(replica.node) == shard.owner)?;
+        Some((shard.id, owner.applied?))
+    });
+    applied.collect()
+}
