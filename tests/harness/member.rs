@@ -1,6 +1,12 @@
 //! One node of a cluster, as a process.
 
-use std::{collections::BTreeMap, fs, io, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -103,6 +109,14 @@ impl Member {
         let clock = Clock::create(self.folder()).unwrap();
         self.launcher = self.launcher.clone().environment(clock.environment());
         clock
+    }
+
+    /// Returns the file that arms a crash point from the node's next start.
+    pub fn enable_crash_points(&mut self) -> PathBuf {
+        let file = self.folder().join("crash-at");
+        let variable = ("UMBEL_CRASH_AT".to_owned(), file.display().to_string());
+        self.launcher = self.launcher.clone().environment(vec![variable]);
+        file
     }
 
     pub fn is_running(&self) -> bool {

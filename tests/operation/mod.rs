@@ -23,6 +23,7 @@ mod device;
 mod disk;
 mod downloads;
 mod enrolment;
+mod erasure_scrub;
 mod est;
 mod file_permissions;
 mod first_connect;
