@@ -11,10 +11,20 @@ WITH
     )) AS raw_from,
     matching AS (SELECT * FROM reports WHERE @is_target@ AND at >= {from:UInt64} AND at < {to:UInt64}),
     -- Earlier days are read only where they can hold the original of a resent report.
-    selected AS (
-        SELECT * FROM matching
-        WHERE at >= (SELECT minOrNull(at) FROM matching WHERE day >= raw_from)
-            AND (device, intDiv(at, 3600000)) IN (SELECT device, intDiv(at, 3600000) FROM matching WHERE day >= raw_from)
+    recent AS (SELECT * FROM matching WHERE at >= (SELECT minOrNull(at) FROM matching WHERE day >= raw_from)),
+    -- Deduplication is expensive, so only the hours with a repeated time get it. All reads must see the same parts.
+    ambiguous AS (
+        SELECT device, intDiv(at, 3600000) AS hour_number FROM recent
+        GROUP BY device, hour_number
+        HAVING max(day) >= raw_from AND count() > arrayUniq(groupArray(toUInt32(at % 3600000)))
+    ),
+    selected AS (SELECT * FROM recent WHERE (device, intDiv(at, 3600000)) IN ambiguous),
+    distinct_reports AS (
+        SELECT device, at, names, readings FROM (@distinct_reports@) WHERE source_day >= raw_from
+        UNION ALL
+        SELECT device, at, arrayPopBack(splitByChar('\n', CAST(layout AS String))) AS names, readings
+        FROM matching
+        WHERE day >= raw_from AND first_day >= raw_from AND (device, intDiv(at, 3600000)) NOT IN ambiguous
     ),
     hours AS (
         SELECT device, hour, groupArray(metric) AS names, groupArray((samples, low, high, total)) AS summaries
@@ -31,9 +41,8 @@ WITH
         ARRAY JOIN @wanted_metrics@ AS wanted
         UNION ALL
         SELECT device, at, wanted.1, (toUInt64(1), readings[wanted.2], readings[wanted.2], readings[wanted.2])
-        FROM (@distinct_reports@)
+        FROM distinct_reports
         ARRAY JOIN @wanted_metrics@ AS wanted
-        WHERE source_day >= raw_from
     )
 SELECT target, start, name, bucket_count, bucket_min, bucket_max, bucket_sum, place > {names_max:UInt32} AS is_omitted
 FROM (
@@ -52,4 +61,5 @@ FROM (
 WHERE place <= {names_max:UInt32} + 1
 ORDER BY target, start, name
 LIMIT {limit:UInt32}
-SETTINGS do_not_merge_across_partitions_select_final = 1, max_bytes_before_external_group_by = 500000000
+SETTINGS do_not_merge_across_partitions_select_final = 1, max_bytes_before_external_group_by = 500000000,
+    enable_shared_storage_snapshot_in_query = 1
