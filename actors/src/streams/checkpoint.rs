@@ -192,7 +192,7 @@ async fn save(shard: &Shard, limit: Option<usize>) -> Result<(), Refused> {
 
 /// Merges the shard's rows into its table. The shard already serves requests meanwhile, so that a
 /// failover takes no longer.
-async fn load(shard: &Shard) -> Result<(), Refused> {
+pub(super) async fn load(shard: &Shard) -> Result<(), Refused> {
     let (term, rows) = (shard.term()?, shard.rows());
     loop {
         // An erasure must not run between the scan and the merge.

@@ -31,7 +31,9 @@ use super::{
     owner::base_sequence,
     receipt::PendingWrite,
     registry::DropReason,
-    rpc::{Batch, ForwardReports, Forwarded, RetryReports, StoreOutcome, StoreReports, StreamRequest},
+    rpc::{
+        Batch, ForwardReports, Forwarded, RetryReports, StoreOutcome, StoreReports, StreamRequest,
+    },
 };
 use crate::{
     metrics::STREAM_QUEUE_BYTES,
@@ -112,7 +114,11 @@ impl ShardQueue {
     /// Records the sequences that the owner will assign to the next `count` reports.
     fn record_sequences(&mut self, base: u64, count: usize) {
         let start = self.dequeued;
-        for waiter in self.waiters.iter_mut().take_while(|one| one.position < start + count) {
+        for waiter in self
+            .waiters
+            .iter_mut()
+            .take_while(|one| one.position < start + count)
+        {
             let sequence = base + (waiter.position - start) as u64;
             waiter.write.id.sequence.get_or_insert(sequence);
         }
@@ -288,7 +294,7 @@ impl Inner {
         }
         lane.bytes += bytes;
         queues.bytes.fetch_add(bytes, Relaxed);
-let first_sequence = write.as_ref().and_then(|write| write.id.sequence);
+        let first_sequence = write.as_ref().and_then(|write| write.id.sequence);
         if let Some(write) = write {
             let waiter = Waiter {
                 position: lane.dequeued + lane.waiting.len(),
@@ -301,7 +307,7 @@ let first_sequence = write.as_ref().and_then(|write| write.id.sequence);
         lane.waiting.push_back(Forwarded {
             report,
             is_for_history,
-first_sequence,
+            first_sequence,
         });
     }
 
@@ -366,8 +372,8 @@ first_sequence,
             bytes += one.report.bytes();
         }
 
-let id = self.new_call().id;
-lane.record_sequences(base_sequence(id), count);
+        let id = self.new_call().id;
+        lane.record_sequences(base_sequence(id), count);
         lane.batch_bytes = bytes;
         lane.dequeued += count;
         let reports = lane.waiting.drain(..count).collect();
@@ -385,13 +391,14 @@ lane.record_sequences(base_sequence(id), count);
         // An owner of release 0.2 can only confirm that it has received the reports.
         let is_awaited = shipment.is_awaited && self.supports::<StoreReports>();
         // Unlike `call_node`, this keeps the request, so that a retry needs no copy of the batches.
-        let request = if is_awaited && RetryReports::is_needed(&batches) && self.supports::<RetryReports>() {
-RetryReports::new(batches).into_request()
-} else if is_awaited {
-            StoreReports { batches }.into_request()
-        } else {
-            ForwardReports { batches }.into_request()
-        };
+        let request =
+            if is_awaited && RetryReports::is_needed(&batches) && self.supports::<RetryReports>() {
+                RetryReports::new(batches).into_request()
+            } else if is_awaited {
+                StoreReports { batches }.into_request()
+            } else {
+                ForwardReports { batches }.into_request()
+            };
         let response = self.peers.call(owner, &request, self.timing.deadline).await;
         let outcome = response.ok().and_then(|response| {
             if is_awaited {

@@ -144,7 +144,7 @@ impl LocalFleet {
             let Forwarded {
                 report,
                 is_for_history,
-first_sequence,
+                first_sequence,
             } = forwarded;
             if report.received_at < erasures.cutoff(report.device.as_str()) {
                 continue;
@@ -162,7 +162,7 @@ first_sequence,
                 Err(why) => streams.dropped(&report, why),
             }
             if is_for_history && added.is_ok() {
-let sequence = first_sequence.unwrap_or(sequence);
+                let sequence = first_sequence.unwrap_or(sequence);
                 kept.push(SequencedReport { report, sequence });
             }
         }

@@ -62,11 +62,14 @@ impl Writes {
     pub(crate) fn add_history_write(&mut self) -> Option<PendingWrite> {
         let number = self.count;
         self.count += 1;
-let id = match &self.failed {
-Some(failed) => *failed.iter().find(|id| id.number == number)?,
-None => WriteId { number, sequence: None },
-};
-self.is_awaited.then(|| {
+        let id = match &self.failed {
+            Some(failed) => *failed.iter().find(|id| id.number == number)?,
+            None => WriteId {
+                number,
+                sequence: None,
+            },
+        };
+        self.is_awaited.then(|| {
             let mut write = self.history.get_or_insert_default().add();
             write.id = id;
             write

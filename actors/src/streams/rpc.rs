@@ -136,7 +136,10 @@ impl RetryReports {
     pub(super) fn new(batches: Vec<Batch>) -> Self {
         let reports = batches.iter().flat_map(|batch| &batch.reports);
         let first_sequences = reports.map(|report| report.first_sequence).collect();
-        Self { batches, first_sequences }
+        Self {
+            batches,
+            first_sequences,
+        }
     }
 
     fn into_batches(mut self) -> Vec<Batch> {
@@ -172,6 +175,10 @@ impl Rpc for ListUnregistered {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
+        let is_loaded = shard.latest.read().is_loaded;
+        if !is_loaded {
+            Box::pin(checkpoint::load(&shard)).await?;
+        }
         shard.unregistered_with_values()
     }
 }

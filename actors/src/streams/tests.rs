@@ -37,7 +37,7 @@ struct History(Mutex<Vec<Report>>, Mutex<Vec<OnStored>>, Mutex<Vec<u64>>);
 
 impl HistoryPort for History {
     fn append(&self, reports: Vec<SequencedReport>, on_stored: Option<OnStored>) {
-self.2.lock().extend(reports.iter().map(|one| one.sequence));
+        self.2.lock().extend(reports.iter().map(|one| one.sequence));
         self.1.lock().extend(on_stored);
         self.0
             .lock()
@@ -362,7 +362,7 @@ fn report_rpc_encoding_is_stable() {
         reports: vec![Forwarded {
             report,
             is_for_history: true,
-first_sequence: None,
+            first_sequence: None,
         }],
     };
     let status = Status {
