@@ -92,6 +92,15 @@ fn export_and_erase(node: &Member) {
     assert_eq!(exported(node, "site:hq"), ["tank-b"]);
     assert_eq!(exported(node, "-site:hq"), ["tank-a", "tank-c"]);
 
+    put(node, "devices/tank-d", &json!({}));
+    gateway.publish("radio/tank-d/up", r#"{"level":40}"#);
+    ctl(node, "device delete tank-d");
+    assert_eq!(exported(node, "*"), all);
+    assert_eq!(
+        exported(node, "-site:hq --include-deleted"),
+        ["tank-a", "tank-c", "tank-d"]
+    );
+
     ctl(node, "device delete tank-b --history");
     assert_eq!(exported(node, "*"), ["tank-a", "tank-c"]);
     let timeline = node.http("GET", "/api/v1/devices/tank-b/timeline", &[], b"");

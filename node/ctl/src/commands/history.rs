@@ -98,6 +98,9 @@ pub struct HistoryArgs {
     /// Export to standard output in this format, with no size limit.
     #[arg(long, value_name = "FORMAT", ignore_case = true)]
     export: Option<Format>,
+    /// Include deleted devices in the chart or export of a query. This scans the whole time range.
+    #[arg(long, conflicts_with = "device")]
+    include_deleted: bool,
     #[command(flatten)]
     fleet: FleetFilter,
     #[command(flatten)]
@@ -257,6 +260,10 @@ fn samples(args: HistoryArgs) -> Result<Listing, CommandError> {
     let has_metric = metric.is_some();
     let own = query_params([
         ("metric", metric),
+        (
+            "include_deleted",
+            (args.include_deleted && has_metric).then(|| "true".to_owned()),
+        ),
         ("step", args.step.filter(|_| has_metric)),
     ]);
     Ok(Listing {
@@ -365,6 +372,10 @@ async fn export(
         Format::Ndjson => "ndjson",
     };
     let mut query = query_params([("device", args.device), ("step", args.step)]);
+    query.extend(
+        args.include_deleted
+            .then(|| ("include_deleted", "true".to_owned())),
+    );
     query.push(("format", format.to_owned()));
     let metrics = args.name.into_iter().chain(args.metric);
     query.extend(metrics.map(|metric| ("metric", metric)));

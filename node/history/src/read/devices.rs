@@ -31,11 +31,12 @@ pub(super) fn page(
     // Records move in this order, so a concurrent flush or rollup hides none.
     page.add_head();
     let (from, to) = range.millis();
-let mut scan = Scan::for_devices(&shared.samples, &[], (from, to), &context);
-// Hourly rows list the same devices, and are much smaller than the chunks.
-if from % HOUR == 0 && to % HOUR == 0 {
-scan.files.retain(|(file, _)| !file.partition.is_rolled_up().unwrap_or(false));
-}
+    let mut scan = Scan::for_devices(&shared.samples, &[], (from, to), &context);
+    // Hourly rows list the same devices, and are much smaller than the chunks.
+    if from % HOUR == 0 && to % HOUR == 0 {
+        scan.files
+            .retain(|(file, _)| !file.partition.is_rolled_up().unwrap_or(false));
+    }
     scan.visit_all(
         KeyRange::ALL,
         &Cell::new(range.millis()),

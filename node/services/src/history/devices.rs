@@ -13,16 +13,16 @@ const PAGE: u32 = 50_000;
 const HOUR: u64 = 3_600_000;
 
 impl HistoryService {
-/// Returns the IDs that have latest values but no record, in name order. Reads no history.
-pub async fn unregistered_ids(&self, gaps: &mut Gaps) -> Vec<DeviceId> {
-let shards = Box::pin(self.fleet.unregistered_ids()).await;
-if shards.iter().any(Result::is_err) {
-gaps.missing_nodes.insert(self.cluster.0.nodes.me().0);
-}
-let mut ids: Vec<_> = shards.into_iter().flatten().flatten().collect();
-ids.sort_unstable();
-ids
-}
+    /// Returns the IDs that have latest values but no record, in name order. Reads no history.
+    pub async fn unregistered_ids(&self, gaps: &mut Gaps) -> Vec<DeviceId> {
+        let shards = Box::pin(self.fleet.unregistered_ids()).await;
+        if shards.iter().any(Result::is_err) {
+            gaps.missing_nodes.insert(self.cluster.0.nodes.me().0);
+        }
+        let mut ids: Vec<_> = shards.into_iter().flatten().flatten().collect();
+        ids.sort_unstable();
+        ids
+    }
 }
 
 /// Iterates over the IDs in name order. Yields none until every node runs release 0.4.

@@ -62,7 +62,12 @@ impl TargetPager {
     }
 
     /// Applies [`DeletedParams`].
-    pub(super) fn with_deleted(mut self, services: &Services, parameters: &Parameters, range: TimeRange) -> Result<Self, Problem> {
+    pub(super) fn with_deleted(
+        mut self,
+        services: &Services,
+        parameters: &Parameters,
+        range: TimeRange,
+    ) -> Result<Self, Problem> {
         if parameters.flag("include_deleted")? && self.source.is_some() {
             self.source = Some(Source::History(Box::new(HistoryScan {
                 stored: StoredDevices::new(services, range),
@@ -73,15 +78,27 @@ impl TargetPager {
         Ok(self)
     }
 
-    pub(super) async fn next(&mut self, services: &Services, scope: &Scope, gaps: &mut Gaps) -> Result<Option<Vec<Target>>, Problem> {
+    pub(super) async fn next(
+        &mut self,
+        services: &Services,
+        scope: &Scope,
+        gaps: &mut Gaps,
+    ) -> Result<Option<Vec<Target>>, Problem> {
         let mut page = Vec::new();
         while page.len() < PAGE_MAX {
             self.refill(services, scope, gaps).await?;
             let first = self.registered.front().map(|target| target.device.as_str());
-            if let Some(id) = self.unregistered.pop_front_if(|id| first.is_none_or(|first| id.as_str() < first)) {
-                page.push(Target { device: id.into(), since: Timestamp::default() });
+            if let Some(id) = self
+                .unregistered
+                .pop_front_if(|id| first.is_none_or(|first| id.as_str() < first))
+            {
+                page.push(Target {
+                    device: id.into(),
+                    since: Timestamp::default(),
+                });
             } else if let Some(target) = self.registered.pop_front() {
-                self.unregistered.pop_front_if(|id| id.as_str() == target.device);
+                self.unregistered
+                    .pop_front_if(|id| id.as_str() == target.device);
                 self.counted += 1;
                 page.push(target);
             } else {
@@ -91,7 +108,12 @@ impl TargetPager {
         Ok((!page.is_empty()).then_some(page))
     }
 
-    async fn refill(&mut self, services: &Services, scope: &Scope, gaps: &mut Gaps) -> Result<(), Problem> {
+    async fn refill(
+        &mut self,
+        services: &Services,
+        scope: &Scope,
+        gaps: &mut Gaps,
+    ) -> Result<(), Problem> {
         if self.registered.is_empty()
             && let Some(devices) = self.registry.next(services, scope).await?
         {
@@ -106,7 +128,9 @@ impl TargetPager {
                 self.source = None;
             },
             Some(Source::History(scan)) => {
-                while self.unregistered.is_empty() && let Some(id) = scan.stored.next(services, gaps).await? {
+                while self.unregistered.is_empty()
+                    && let Some(id) = scan.stored.next(services, gaps).await?
+                {
                     if is_selected(query, &id) && !scan.is_registered(services, scope, &id).await? {
                         self.counted += 1;
                         self.unregistered.push_back(id);
@@ -129,9 +153,19 @@ struct HistoryScan {
 
 impl HistoryScan {
     /// The IDs must ascend from call to call.
-    async fn is_registered(&mut self, services: &Services, scope: &Scope, id: &DeviceId) -> Result<bool, Problem> {
-        while self.registered.last() < Some(id) && let Some(devices) = self.registry.next(services, scope).await? {
-            self.registered = devices.into_iter().map(|device| device.id).collect();
+    async fn is_registered(
+        &mut self,
+        services: &Services,
+        scope: &Scope,
+        id: &DeviceId,
+    ) -> Result<bool, Problem> {
+        while self.registered.last() < Some(id)
+            && let Some(devices) = self.registry.next(services, scope).await?
+        {
+            self.registered = devices
+                .iter()
+                .filter_map(|device| device.id.as_device())
+                .collect();
         }
         Ok(self.registered.binary_search(id).is_ok())
     }
@@ -149,7 +183,7 @@ fn can_match_unregistered(filter: &Filter) -> bool {
 }
 
 fn is_selected(query: Option<&Query>, id: &DeviceId) -> bool {
-query.is_none_or(|query| query.matches(&Unregistered(Some(id.as_str()))))
+    query.is_none_or(|query| query.matches(&Unregistered(Some(id.as_str()))))
 }
 
 /// The fields of an ID without a record. `None` stands for any such ID.

@@ -128,7 +128,8 @@ pub(super) async fn of_fleet(
     let step = input::aggregate_step(&parameters, range)?;
     let (range, runs) = input::split_into_steps(&parameters, range, step)?;
     let registry = DevicePager::bounded(services, filter, &scope).await?;
-    let mut fleet = TargetPager::new(registry, &scope).with_deleted(services, &parameters, range)?;
+    let mut fleet =
+        TargetPager::new(registry, &scope).with_deleted(services, &parameters, range)?;
     let (mut inquiry, mut all, mut count) =
         (HistoryReader::new(services), QueryResult::default(), 0);
     while let Some(devices) = fleet.next(services, &scope, &mut inquiry.gaps).await? {
@@ -199,20 +200,27 @@ pub(super) async fn metrics_of_fleet(
     let filter = parse_device_filter(&parameters, &services.catalog)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
 
-let first = DevicePager::new(filter.clone(), None).next(services, &scope).await?;
-let mut devices = targets(&first.unwrap_or_default(), &scope);
-let mut gaps = Gaps::default();
-// Unregistered IDs must not displace registered devices.
-if devices.len() < PAGE_MAX {
-let mut fleet = TargetPager::new(DevicePager::new(filter, None), &scope);
-devices.extend(fleet.next(services, &scope, &mut gaps).await?.unwrap_or_default());
-devices.sort_by(|one, other| one.device.cmp(&other.device));
-devices.dedup_by(|one, other| one.device == other.device);
-}
+    let first = DevicePager::new(filter.clone(), None)
+        .next(services, &scope)
+        .await?;
+    let mut devices = targets(&first.unwrap_or_default(), &scope);
+    let mut gaps = Gaps::default();
+    // Unregistered IDs must not displace registered devices.
+    if devices.len() < PAGE_MAX {
+        let mut fleet = TargetPager::new(DevicePager::new(filter, None), &scope);
+        devices.extend(
+            fleet
+                .next(services, &scope, &mut gaps)
+                .await?
+                .unwrap_or_default(),
+        );
+        devices.sort_by(|one, other| one.device.cmp(&other.device));
+        devices.dedup_by(|one, other| one.device == other.device);
+    }
 
-let mut listed = metrics(&context, devices, range).await?;
-listed.gaps.missing_nodes.extend(gaps.missing_nodes);
-Ok(Json(listed).into_response())
+    let mut listed = metrics(&context, devices, range).await?;
+    listed.gaps.missing_nodes.extend(gaps.missing_nodes);
+    Ok(Json(listed).into_response())
 }
 
 async fn metrics(

@@ -116,7 +116,7 @@ pub(super) async fn download(
         to: runs.last().map_or(range.to, |(last, _)| last.to),
     };
     let fleet = TargetPager::new(DevicePager::new(filter, None), &scope);
-let fleet = fleet.with_deleted(&services, &parameters, whole)?;
+    let fleet = fleet.with_deleted(&services, &parameters, whole)?;
     let mut export = Export {
         _permit: context.stream_slot(&principal)?,
         context,
