@@ -210,3 +210,10 @@ def test_one_device_costs_the_same_among_ten_times_as_many(client: Client) -> No
     large = rows_read(5000)
     print(small, large)
     assert all(0 < large[name] <= 1.3 * small[name] for name in small)
+
+
+def test_the_first_claim_owns_the_database(client: Client) -> None:
+    assert client.run("maintain/owner") == [[""]]
+    for identity in ["production", "development"]:
+        client.run("maintain/claim", identity=identity)
+    assert client.run("maintain/owner") == [["production"]]

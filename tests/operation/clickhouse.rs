@@ -98,3 +98,45 @@ fn history_stays_readable_after_a_switch_over_tls_and_back() {
     assert_eq!(report(&node, &json!({"t": 3})), 0);
     assert_eq!(complete_history(&node), json!([1.0, 2.0, 3.0]));
 }
+
+#[test]
+#[ignore = "system: needs chdb"]
+fn a_switch_back_during_an_outage_serves_local_history_and_shows_the_spool() {
+    let server = ClickHouseServer::start();
+    let mut node = server.start_node(&[]);
+    server.fault("down");
+    assert_eq!(report(&node, &json!({"t": 1})), 0);
+
+    node.restart_with(&[("UMBEL__HISTORY__BACKEND", "embedded")]);
+    assert_eq!(report(&node, &json!({"t": 2})), 0);
+    eventually("the local report is readable", || {
+        let series = node.get(HISTORY);
+        assert_eq!(series["missing_nodes"], json!([1]));
+        (series["points"][0]["value"] == 2.0).then_some(())
+    });
+
+    node.restart_with(&[("UMBEL__HISTORY__CLICKHOUSE__URLS", "[]")]);
+    eventually("the spool is a gap", || {
+        (node.get(HISTORY)["damaged_nodes"] == json!([1])).then_some(())
+    });
+    let nodes = node.get("/api/v1/cluster/nodes").to_string();
+    assert!(nodes.contains("history-spool"), "{nodes}");
+}
+
+#[test]
+#[ignore = "system: needs chdb"]
+fn a_sample_that_both_backends_store_is_listed_once() {
+    let server = ClickHouseServer::start();
+    let node = server.start_node(&[("UMBEL__HISTORY__BACKEND", "embedded")]);
+    assert_eq!(report(&node, &json!({"t": 1})), 0);
+    assert_eq!(complete_history(&node), json!([1.0]));
+
+    let series = node.get(HISTORY);
+    let at = series["points"][0]["at"].as_str().unwrap();
+    server.sql(&format!(
+    "INSERT INTO reports (device, at, received, layout, readings) \
+     SELECT 'oven', toUnixTimestamp64Milli(parseDateTime64BestEffort('{at}')) AS time, time, 't\\n', [number + 1] \
+     FROM numbers(2)"
+));
+    assert_eq!(complete_history(&node), json!([1.0, 2.0]));
+}

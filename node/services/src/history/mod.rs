@@ -52,8 +52,8 @@ pub struct LocalHistory {
     archive: Option<Arc<Archive>>,
     clickhouse: Option<Arc<ClickHouse>>,
     empty_log: erasure::EmptyLogFlag,
-/// An earlier configuration has left rows for ClickHouse on this node.
-has_stranded_spool: bool,
+    /// An earlier configuration has left rows for ClickHouse on this node.
+    has_stranded_spool: bool,
     readers: Arc<Semaphore>,
 }
 
@@ -93,16 +93,18 @@ impl LocalHistory {
             fleet.observe(recorder);
         }
 
-let spool = data_dir.join(ClickHouseSettings::SPOOL_FOLDER);
-let has_stranded_spool = clickhouse.is_none() && clickhouse::has_undelivered_rows(&spool);
-if has_stranded_spool { tracing::warn!("{STRANDED_SPOOL}"); }
+        let spool = data_dir.join(ClickHouseSettings::SPOOL_FOLDER);
+        let has_stranded_spool = clickhouse.is_none() && clickhouse::has_undelivered_rows(&spool);
+        if has_stranded_spool {
+            tracing::warn!("{STRANDED_SPOOL}");
+        }
         Ok(Self {
             store,
             inherited,
             archive,
             clickhouse,
             empty_log: erasure::EmptyLogFlag::new(data_dir),
-has_stranded_spool,
+            has_stranded_spool,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         })
     }
@@ -111,11 +113,13 @@ has_stranded_spool,
         self.clickhouse.as_ref()
     }
 
-/// Describes a problem for the node's status.
-pub(crate) fn warning(&self) -> Option<String> {
-if self.has_stranded_spool { return Some(format!("{}{STRANDED_SPOOL}", clickhouse::WARNING_PREFIX)); }
-self.clickhouse()?.warning()
-}
+    /// Describes a problem for the node's status.
+    pub(crate) fn warning(&self) -> Option<String> {
+        if self.has_stranded_spool {
+            return Some(format!("{}{STRANDED_SPOOL}", clickhouse::WARNING_PREFIX));
+        }
+        self.clickhouse()?.warning()
+    }
 
     /// Flushes the rows for ClickHouse, and returns whether none of them remains on this node.
     pub(crate) async fn drain_to_clickhouse(&self) -> bool {

@@ -185,15 +185,18 @@ impl HistoryService {
             // The nodes go first. Otherwise, a spool that drains between the two reads would hide a gap.
             let mut all = Box::pin(self.gather_history(&query)).await;
             if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
-match clickhouse.query(&query).await {
-Ok(result) => all.answer.merge(result, &query),
-Err(error) if clickhouse.is_recording() => return Err(unavailable(&error)),
-// The embedded backend must work during an outage.
-Err(error) => {
-tracing::debug!(%error, "a history query omits ClickHouse");
-all.missing.insert(self.cluster.0.nodes.me());
-},
-}
+                match clickhouse.query(&query).await {
+                    Ok(result) => {
+                        let result = result.without_copies_in(&all.answer);
+                        all.answer.merge(result, &query);
+                    },
+                    Err(error) if clickhouse.is_recording() => return Err(unavailable(&error)),
+                    // The embedded backend must work during an outage.
+                    Err(error) => {
+                        tracing::debug!(%error, "a history query omits ClickHouse");
+                        all.missing.insert(self.cluster.0.nodes.me());
+                    },
+                }
             }
             Ok(all)
         })
@@ -400,11 +403,11 @@ impl NodeRpc for QueryLocalHistory {
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         let history = &cluster.0.history;
         let embedded = history.query(*self.0).await;
-let mut embedded = embedded.ok_or("its history is starting or stopping")?;
-// Unlike `has_backlog`, this also reaches a caller without ClickHouse.
-embedded.is_damaged |= history.has_stranded_spool;
-Ok(LocalResult {
-embedded: Box::new(embedded),
+        let mut embedded = embedded.ok_or("its history is starting or stopping")?;
+        // Unlike `has_backlog`, this also reaches a caller without ClickHouse.
+        embedded.is_damaged |= history.has_stranded_spool;
+        Ok(LocalResult {
+            embedded: Box::new(embedded),
             has_backlog: history
                 .clickhouse()
                 .is_some_and(|clickhouse| clickhouse.has_backlog()),

@@ -1,6 +1,10 @@
 //! The HTTP client, with failover between replicas. All statements are idempotent.
 
-use std::{fmt, sync::{Arc, OnceLock}, time::Duration};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -90,7 +94,7 @@ pub(super) enum Health {
 pub(super) struct Client {
     pub(super) connection: ClickHouseConnection,
     pub(super) needs_probe: Arc<Notify>,
-pub(super) identity: OnceLock<String>,
+    pub(super) identity: OnceLock<String>,
     http: WebClient,
     authorization: String,
     /// In the order of the URLs. Requests skip an unusable replica instead of waiting for it.
@@ -99,8 +103,14 @@ pub(super) identity: OnceLock<String>,
 
 enum Payload<'a> {
     Statement(&'a Statement),
-Read { sync: &'static str, statement: &'a Statement },
-    Insert { sql: &'static str, rows: Bytes },
+    Read {
+        sync: &'static str,
+        statement: &'a Statement,
+    },
+    Insert {
+        sql: &'static str,
+        rows: Bytes,
+    },
 }
 
 impl Client {
@@ -110,16 +120,16 @@ impl Client {
             http: WebClient::with_tls(connection.tls.clone()).allowing_http(),
             authorization: format!("Basic {credentials}"),
             health: watch::Sender::new(vec![Health::Unknown; connection.urls.len()]),
-needs_probe: Arc::default(),
-identity: OnceLock::new(),
+            needs_probe: Arc::default(),
+            identity: OnceLock::new(),
             connection,
         }
     }
 
-pub(super) fn set_identity(&self, identity: String) {
-self.identity.get_or_init(|| identity);
-self.needs_probe.notify_one();
-}
+    pub(super) fn set_identity(&self, identity: String) {
+        self.identity.get_or_init(|| identity);
+        self.needs_probe.notify_one();
+    }
 
     pub(super) fn replicas(&self) -> Vec<Replica<'_>> {
         let urls = self.connection.urls.iter().enumerate();
@@ -182,10 +192,14 @@ self.needs_probe.notify_one();
         Box::pin(self.send(Payload::Statement(statement), limit)).await
     }
 
-/// Runs `sync` first on the same replica, which may have been outside the quorum of an insert.
-pub(super) async fn read(&self, sync: &'static str, statement: &Statement) -> Result<Bytes, ClickHouseError> {
-Box::pin(self.send(Payload::Read { sync, statement }, QUERY_TIMEOUT)).await
-}
+    /// Runs `sync` first on the same replica, which may have been outside the quorum of an insert.
+    pub(super) async fn read(
+        &self,
+        sync: &'static str,
+        statement: &Statement,
+    ) -> Result<Bytes, ClickHouseError> {
+        Box::pin(self.send(Payload::Read { sync, statement }, QUERY_TIMEOUT)).await
+    }
 
     pub(super) async fn insert(
         &self,
@@ -202,14 +216,14 @@ Box::pin(self.send(Payload::Read { sync, statement }, QUERY_TIMEOUT)).await
     /// Tries the usable replicas in order.
     async fn send(&self, payload: Payload<'_>, limit: Duration) -> Result<Bytes, ClickHouseError> {
         let mut replica = self.first_usable(limit).await?;
-let is_insert = matches!(payload, Payload::Insert { .. });
+        let is_insert = matches!(payload, Payload::Insert { .. });
         loop {
             let result = match &payload {
                 Payload::Statement(statement) => replica.execute(statement, limit).await,
-Payload::Read { sync, statement } => match replica.sync(sync).await {
-Ok(()) => replica.execute(statement, limit).await,
-Err(error) => Err(error),
-},
+                Payload::Read { sync, statement } => match replica.sync(sync).await {
+                    Ok(()) => replica.execute(statement, limit).await,
+                    Err(error) => Err(error),
+                },
                 Payload::Insert { sql, rows } => {
                     replica.post(Some(*sql), rows.clone(), limit).await
                 },
@@ -221,8 +235,8 @@ Err(error) => Err(error),
                     code: TIMEOUT_EXCEEDED,
                     ..
                 }) if !is_insert => return result,
-// A slow query must not stop the inserts, so the probe decides.
-Err(ClickHouseError::Transport(_)) if !is_insert => self.needs_probe.notify_one(),
+                // A slow query must not stop the inserts, so the probe decides.
+                Err(ClickHouseError::Transport(_)) if !is_insert => self.needs_probe.notify_one(),
                 Err(
                     error @ (ClickHouseError::Transport(_)
                     | ClickHouseError::Server {
@@ -269,14 +283,16 @@ impl Replica<'_> {
         });
     }
 
-async fn sync(self, sql: &'static str) -> Result<(), ClickHouseError> {
-if !self.client.connection.is_replicated { return Ok(()); }
-let synced = self.execute(&Statement::new(sql), SYNC_TIMEOUT).await;
-synced.map(drop).map_err(|error| {
-tracing::warn!(url = self.url, %error, "cannot synchronize a ClickHouse replica");
-ClickHouseError::Unusable("the replica cannot fetch the newest rows".to_owned())
-})
-}
+    async fn sync(self, sql: &'static str) -> Result<(), ClickHouseError> {
+        if !self.client.connection.is_replicated {
+            return Ok(());
+        }
+        let synced = self.execute(&Statement::new(sql), SYNC_TIMEOUT).await;
+        synced.map(drop).map_err(|error| {
+            tracing::warn!(url = self.url, %error, "cannot synchronize a ClickHouse replica");
+            ClickHouseError::Unusable("the replica cannot fetch the newest rows".to_owned())
+        })
+    }
 
     /// Returns the response to the last statement of the file.
     pub(super) async fn execute(

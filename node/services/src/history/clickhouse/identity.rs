@@ -3,21 +3,25 @@
 use std::{
     hash::{BuildHasher as _, RandomState},
     sync::Arc,
-    time::Duration,
 };
 
 use umbel_actors::{
     FleetRouter, KvStore,
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
-use umbel_history::clickhouse::{RowReader, Statement, maintain::{CLAIM, OWNER}};
+use umbel_history::clickhouse::{
+    RowReader, Statement,
+    maintain::{CLAIM, OWNER},
+};
 
-use super::client::{ClickHouseError, Client, QUERY_TIMEOUT, Replica};
+use super::{
+    client::{ClickHouseError, Client, QUERY_TIMEOUT, Replica},
+    probe::BACKOFF,
+};
 use crate::history::HistoryService;
 
 /// Unlike the cluster ID, this value survives a restore.
 const KEY: &str = "history/cluster-identity";
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 struct Loader {
     fleet: FleetRouter,
@@ -31,7 +35,9 @@ impl HistoryService {
             fleet: self.fleet.clone(),
             client: Arc::clone(&self.cluster.0.history.clickhouse()?.client),
         };
-        let task = Task::new("clickhouse_identity").every(RETRY_INTERVAL);
+        let task = Task::new("clickhouse_identity")
+            .every(BACKOFF.first)
+            .backoff(BACKOFF);
         Some(task.spawn(loader, |loader| Box::pin(loader.run())))
     }
 }
@@ -49,7 +55,10 @@ impl Loader {
 }
 
 /// Claims a database that has no owner.
-pub(super) async fn check_owner(replica: Replica<'_>, identity: &str) -> Result<(), ClickHouseError> {
+pub(super) async fn check_owner(
+    replica: Replica<'_>,
+    identity: &str,
+) -> Result<(), ClickHouseError> {
     let mut owner = read_owner(replica).await?;
     if owner.is_empty() {
         let claim = Statement::new(CLAIM).text("identity", identity);
@@ -68,7 +77,9 @@ pub(super) async fn check_owner(replica: Replica<'_>, identity: &str) -> Result<
 }
 
 async fn read_owner(replica: Replica<'_>) -> Result<String, ClickHouseError> {
-    let response = replica.execute(&Statement::new(OWNER), QUERY_TIMEOUT).await?;
+    let response = replica
+        .execute(&Statement::new(OWNER), QUERY_TIMEOUT)
+        .await?;
     let owner = RowReader::new(&response).text();
     owner.map(str::to_owned).ok_or(ClickHouseError::Malformed)
 }

@@ -17,6 +17,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
+use super::probe::BACKOFF;
 use crate::{cluster::ClusterService, history::HistoryService};
 
 /// A run sends a request only if the record has changed.
@@ -58,9 +59,11 @@ impl HistoryService {
             published: None,
         };
         let mut task = Task::new("history_local_data").every(INTERVAL);
-if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
-task = task.on(Arc::clone(&clickhouse.writer.needs_announcement));
-}
+        if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
+            task = task
+                .backoff(BACKOFF)
+                .on(Arc::clone(&clickhouse.writer.needs_announcement));
+        }
         task.spawn(publisher, |publisher| Box::pin(publisher.run()))
     }
 
@@ -114,10 +117,10 @@ impl Publisher {
         self.published = None;
         let kv = self.fleet.kv()?;
         let key = LocalData::key(local.nodes.me());
-let stored = match kv.get(&key).await {
-Err(_) if !has_backlog => return Ok(Next::Scheduled),
-stored => stored?,
-};
+        let stored = match kv.get(&key).await {
+            Err(_) if !has_backlog => return Ok(Next::Scheduled),
+            stored => stored?,
+        };
         let earlier = LocalData::parse(stored.as_deref());
         let record = if backend.is_some() {
             Some(self.describe(earlier, has_backlog).await?)
@@ -132,9 +135,9 @@ stored => stored?,
                 return Ok(Next::Scheduled);
             }
         }
-if let Some(clickhouse) = backend {
-clickhouse.writer.complete_announcement(has_backlog);
-}
+        if let Some(clickhouse) = backend {
+            clickhouse.writer.complete_announcement(has_backlog);
+        }
         self.published = record;
         Ok(record.map_or(Next::Stop, |_| Next::Scheduled))
     }

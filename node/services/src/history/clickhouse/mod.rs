@@ -26,7 +26,10 @@ use umbel_actors::tasks::TaskHandle;
 use umbel_core::cluster::Release;
 use umbel_history::{
     LimitExceeded, Query, QueryResult,
-    clickhouse::{ReadStep, Statement, maintain::{SYNC_REPORTS, SYNC_TIMELINE}},
+    clickhouse::{
+        ReadStep, Statement,
+        maintain::{SYNC_REPORTS, SYNC_TIMELINE},
+    },
 };
 use umbel_storage::nodes::Nodes;
 
@@ -56,8 +59,8 @@ pub struct ClickHouseSettings {
 }
 
 impl ClickHouseSettings {
-/// Relative to the data directory.
-pub const SPOOL_FOLDER: &str = "history-spool";
+    /// Relative to the data directory.
+    pub const SPOOL_FOLDER: &str = "history-spool";
 }
 
 pub struct ClickHouse {
@@ -73,7 +76,11 @@ impl ClickHouse {
     /// Connects and migrates in the background, so that a node also starts during an outage.
     pub fn start(settings: &ClickHouseSettings, nodes: &Arc<dyn Nodes>) -> Arc<Self> {
         let client = Arc::new(Client::new(settings.connection.clone()));
-        let writer = Arc::new(Writer::new(Arc::clone(&client), settings));
+        let writer = Arc::new(Writer::new(
+            Arc::clone(&client),
+            Arc::clone(nodes),
+            settings,
+        ));
         let mut tasks = vec![probe::start(&client)];
         tasks.extend(writer.start());
 
@@ -116,8 +123,8 @@ impl ClickHouse {
         &self,
         statement: &Statement,
     ) -> Result<Vec<Bytes>, ClickHouseError> {
-// Fails if the database belongs to another cluster.
-self.client.first_usable(QUERY_TIMEOUT).await?;
+        // Fails if the database belongs to another cluster.
+        self.client.first_usable(QUERY_TIMEOUT).await?;
 
         let mut requests = Vec::new();
         for replica in self.client.replicas() {
@@ -142,12 +149,18 @@ self.client.first_usable(QUERY_TIMEOUT).await?;
             ..QueryResult::default()
         };
 
-let sync = match query {
-Query::Samples { .. } | Query::Series { .. } | Query::Devices { .. } => SYNC_REPORTS,
-Query::Timeline { .. } | Query::FirstChanges { .. } | Query::Outages { .. } => SYNC_TIMELINE,
-};
-// The caller of a listing splits the time range after `Size`.
-let timed_out = if matches!(query, Query::Devices { .. }) { LimitExceeded::Size } else { LimitExceeded::Time };
+        let sync = match query {
+            Query::Samples { .. } | Query::Series { .. } | Query::Devices { .. } => SYNC_REPORTS,
+            Query::Timeline { .. } | Query::FirstChanges { .. } | Query::Outages { .. } => {
+                SYNC_TIMELINE
+            },
+        };
+        // The caller of a listing splits the time range after `Size`.
+        let timed_out = if matches!(query, Query::Devices { .. }) {
+            LimitExceeded::Size
+        } else {
+            LimitExceeded::Time
+        };
 
         let mut result = QueryResult::default();
         for step in ReadStep::plan(query) {

@@ -11,10 +11,15 @@ use umbel_history::clickhouse::{
     maintain::{CREATE_DATABASE, MIGRATIONS, REPLICA_STATUS, VERSION},
 };
 
-use super::{client::{ClickHouseError, Client, Health, QUERY_TIMEOUT, Replica, UNKNOWN_DATABASE, UNKNOWN_TABLE}, identity::check_owner};
+use super::{
+    client::{
+        ClickHouseError, Client, Health, QUERY_TIMEOUT, Replica, UNKNOWN_DATABASE, UNKNOWN_TABLE,
+    },
+    identity::check_owner,
+};
 
 const INTERVAL: Duration = Duration::from_secs(10);
-const BACKOFF: Backoff = Backoff {
+pub(super) const BACKOFF: Backoff = Backoff {
     first: Duration::from_millis(250),
     max: Duration::from_secs(2),
     jitter: Jitter::Half,
@@ -32,7 +37,9 @@ pub(super) fn start(client: &Arc<Client>) -> TaskHandle {
 }
 
 async fn probe_all(client: &Client) -> TaskResult {
-let Some(identity) = client.identity.get() else { return Ok(Next::Scheduled); };
+    let Some(identity) = client.identity.get() else {
+        return Ok(Next::Scheduled);
+    };
     let mut probes = Vec::new();
     for replica in client.replicas() {
         probes.push(probe(replica, identity));
@@ -60,7 +67,9 @@ async fn probe(replica: Replica<'_>, identity: &str) -> Result<(), TaskError> {
 
 async fn check(replica: Replica<'_>, identity: &str) -> Result<(), ClickHouseError> {
     let version = prepare_database(replica).await?;
-if version > 0 { check_owner(replica, identity).await?; }
+    if version > 0 {
+        check_owner(replica, identity).await?;
+    }
     for sql in MIGRATIONS.get(version as usize..).unwrap_or_default() {
         replica.execute(&Statement::new(sql), QUERY_TIMEOUT).await?;
     }
@@ -69,8 +78,10 @@ if version > 0 { check_owner(replica, identity).await?; }
         .execute(&Statement::new(REPLICA_STATUS), PROBE_TIMEOUT)
         .await?;
     check_replication(&status, replica.client.connection.is_replicated)?;
-if version == 0 { check_owner(replica, identity).await?; }
-Ok(())
+    if version == 0 {
+        check_owner(replica, identity).await?;
+    }
+    Ok(())
 }
 
 /// Creates the database if it is missing. Returns the number of applied migrations.

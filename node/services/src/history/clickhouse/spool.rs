@@ -26,7 +26,7 @@ const READ_BYTES: u64 = 4 << 20;
 
 /// An unreadable spool may have rows.
 pub(in crate::history) fn has_undelivered_rows(folder: &Path) -> bool {
-folder.exists() && !Spool::open(folder).is_ok_and(|spool| spool.waiting().0 == 0)
+    folder.exists() && !Spool::open(folder).is_ok_and(|spool| spool.waiting().0 == 0)
 }
 
 pub(super) struct RowSpool {

@@ -17,6 +17,7 @@ use umbel_history::{
     clickhouse::Rows,
     metrics::{CLICKHOUSE_FAILING, DROPPED, NO_ROOM, QUEUE_FULL, UNAVAILABLE, WRITE_FAILED},
 };
+use umbel_storage::nodes::Nodes;
 
 use super::{
     ClickHouseSettings,
@@ -26,8 +27,9 @@ use super::{
 
 /// Leaves time to spool the rows before a publisher times out, after 8 seconds.
 pub(super) const INSERT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Each insert creates a part, which the server must merge.
+/// Each insert creates a part, which the server must merge. Multiplied by the number of nodes.
 const INSERT_INTERVAL: Duration = Duration::from_millis(100);
+const INSERT_INTERVAL_MAX: Duration = Duration::from_millis(500);
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
 const REPLAY_INTERVAL: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,6 +42,7 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(in crate::history) struct Writer {
     client: Arc<Client>,
+    nodes: Arc<dyn Nodes>,
     spool: Arc<RowSpool>,
     acknowledges_spooled: bool,
     queue: Mutex<Queue>,
@@ -74,16 +77,21 @@ struct Failure {
 }
 
 impl Writer {
-    pub(super) fn new(client: Arc<Client>, settings: &ClickHouseSettings) -> Self {
+    pub(super) fn new(
+        client: Arc<Client>,
+        nodes: Arc<dyn Nodes>,
+        settings: &ClickHouseSettings,
+    ) -> Self {
         Self {
             client,
+            nodes,
             spool: Arc::new(RowSpool::new(settings)),
             acknowledges_spooled: settings.acknowledges_spooled,
             queue: Mutex::default(),
             has_rows: Arc::default(),
             flush_lock: AsyncMutex::default(),
-is_announced: watch::Sender::new(false),
-needs_announcement: Arc::default(),
+            is_announced: watch::Sender::new(false),
+            needs_announcement: Arc::default(),
             failure: Mutex::default(),
             abort: CancellationToken::new(),
         }
@@ -93,7 +101,7 @@ needs_announcement: Arc::default(),
         let task = Task::new("clickhouse_insert").on(Arc::clone(&self.has_rows));
         let insert = task.spawn(Arc::clone(self), |writer| {
             Box::pin(async move {
-                let next = Instant::now() + INSERT_INTERVAL;
+                let next = Instant::now() + insert_interval(writer.nodes.peers().len() + 1);
                 writer.flush().await;
                 sleep_until(next).await;
                 Ok(Next::Scheduled)
@@ -159,11 +167,11 @@ needs_announcement: Arc::default(),
 
     /// Inserts, spools or rejects all queued rows.
     pub(in crate::history) async fn flush(&self) {
-let _flushing = self.flush_lock.lock().await;
-let Queue { batch, waiters } = mem::take(&mut *self.queue.lock());
+        let _flushing = self.flush_lock.lock().await;
+        let Queue { batch, waiters } = mem::take(&mut *self.queue.lock());
 
-let inserted = Box::pin(self.insert_batch(&batch)).await;
-let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
+        let inserted = Box::pin(self.insert_batch(&batch)).await;
+        let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
 
         for on_stored in waiters {
             on_stored(is_stored.then_some(()).ok_or(NotStored));
@@ -177,13 +185,13 @@ let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
         }
         let mut rows = batch.awaited.clone();
         rows.extend(&batch.unawaited);
-let inserted = timeout(BATCH_TIMEOUT, self.insert(&rows, INSERT_TIMEOUT)).await;
-inserted.unwrap_or_else(|_elapsed| {
-let error = ClickHouseError::Transport("the insert timed out".to_owned());
-self.record_result(Some(&error));
-self.client.needs_probe.notify_one();
-Err(error)
-})
+        let inserted = timeout(BATCH_TIMEOUT, self.insert(&rows, INSERT_TIMEOUT)).await;
+        inserted.unwrap_or_else(|_elapsed| {
+            let error = ClickHouseError::Transport("the insert timed out".to_owned());
+            self.record_result(Some(&error));
+            self.client.needs_probe.notify_one();
+            Err(error)
+        })
     }
 
     async fn insert(&self, rows: &Rows, limit: Duration) -> Result<(), ClickHouseError> {
@@ -217,10 +225,12 @@ Err(error)
     /// Returns whether the awaited rows are stored.
     async fn spool_batch(&self, batch: &Batch) -> bool {
         self.spool_rows(&batch.unawaited).await;
-if batch.awaited.count() == 0 { return true; }
-if self.acknowledges_spooled {
-return self.spool_rows(&batch.awaited).await && self.wait_for_announcement().await;
-}
+        if batch.awaited.count() == 0 {
+            return true;
+        }
+        if self.acknowledges_spooled {
+            return self.spool_rows(&batch.awaited).await && self.wait_for_announcement().await;
+        }
         count_dropped(&batch.awaited, UNAVAILABLE);
         false
     }
@@ -230,9 +240,14 @@ return self.spool_rows(&batch.awaited).await && self.wait_for_announcement().awa
         self.needs_announcement.notify_one();
         let mut state = self.is_announced.subscribe();
         let announced = async {
-            state.wait_for(|is_announced| *is_announced || !self.has_backlog()).await.is_ok()
+            state
+                .wait_for(|is_announced| *is_announced || !self.has_backlog())
+                .await
+                .is_ok()
         };
-        timeout(ANNOUNCEMENT_TIMEOUT, announced).await.unwrap_or(false)
+        timeout(ANNOUNCEMENT_TIMEOUT, announced)
+            .await
+            .unwrap_or(false)
     }
 
     /// Returns whether there is a backlog to announce. If not, later rows wait for a new announcement.
@@ -288,6 +303,13 @@ return self.spool_rows(&batch.awaited).await && self.wait_for_announcement().awa
             tracing::warn!("timed out spooling the history: the most recent data may be missing");
         }
     }
+}
+
+fn insert_interval(nodes: usize) -> Duration {
+    let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
+    INSERT_INTERVAL
+        .saturating_mul(nodes)
+        .min(INSERT_INTERVAL_MAX)
 }
 
 fn count_dropped(rows: &Rows, reason: &'static str) {

@@ -37,6 +37,7 @@ impl NodeRpc for GetPurged {
         let is_responsible = cluster.history_maintainer(self.origin) == Some(cluster.0.nodes.me());
         // A spool can hold erased reports.
         if !is_responsible
+            || history.has_stranded_spool
             || history
                 .clickhouse()
                 .is_some_and(|it| it.has_backlog() || !self.covers_clickhouse)

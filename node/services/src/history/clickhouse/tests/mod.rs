@@ -43,16 +43,16 @@ fn settings(folder: &Path, urls: Vec<String>) -> ClickHouseSettings {
 }
 
 fn start(settings: &ClickHouseSettings) -> Arc<ClickHouse> {
-let clickhouse = start_as(settings, "production");
-clickhouse.writer.complete_announcement(true);
-clickhouse
+    let clickhouse = start_as(settings, "production");
+    clickhouse.writer.complete_announcement(true);
+    clickhouse
 }
 
 fn start_as(settings: &ClickHouseSettings, identity: &str) -> Arc<ClickHouse> {
     let nodes: Arc<dyn Nodes> = Arc::new(MemoryNodes::new(NodeId(1), Boot(1)));
-let clickhouse = ClickHouse::start(settings, &nodes);
-clickhouse.client.set_identity(identity.to_owned());
-clickhouse
+    let clickhouse = ClickHouse::start(settings, &nodes);
+    clickhouse.client.set_identity(identity.to_owned());
+    clickhouse
 }
 
 /// Waits until a replica is usable and the spool is empty.

@@ -4,7 +4,13 @@ use std::{net::TcpListener, ops::Range, sync::Arc};
 
 use futures_util::FutureExt as _;
 use umbel_core::{cluster::Release, ids::NodeId, streams::Readings};
-use umbel_history::{Query, clickhouse::{Rows, Statement, maintain::{SYNC_REPORTS, VERSION}}};
+use umbel_history::{
+    Query,
+    clickhouse::{
+        Rows, Statement,
+        maintain::{SYNC_REPORTS, VERSION},
+    },
+};
 use umbel_storage::{Boot, memory::MemoryNodes, nodes::Nodes};
 use umbel_tests::{ClickHouseServer, TEST_TIMEOUT};
 
@@ -130,48 +136,48 @@ async fn the_second_replica_stores_a_rejected_and_retried_report_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_spooled_report_is_acknowledged_only_after_the_spool_is_announced() {
-let folder = tempfile::tempdir().unwrap();
-let clickhouse = start(&settings(folder.path(), Vec::new()));
-assert!(!clickhouse.writer.begin_announcement());
-assert!(!write(&clickhouse, &reports(0..1)).await);
+    let folder = tempfile::tempdir().unwrap();
+    let clickhouse = start(&settings(folder.path(), Vec::new()));
+    assert!(!clickhouse.writer.begin_announcement());
+    assert!(!write(&clickhouse, &reports(0..1)).await);
 
-assert!(clickhouse.writer.begin_announcement());
-clickhouse.writer.complete_announcement(true);
-assert!(write(&clickhouse, &reports(0..1)).await);
+    assert!(clickhouse.writer.begin_announcement());
+    clickhouse.writer.complete_announcement(true);
+    assert!(write(&clickhouse, &reports(0..1)).await);
 }
 
 #[tokio::test]
 #[ignore = "system: needs chdb"]
 async fn a_second_cluster_cannot_use_the_database() {
-let server = ClickHouseServer::start();
-let folder = tempfile::tempdir().unwrap();
-let settings = settings(folder.path(), vec![server.url.clone()]);
-recover(&start(&settings)).await;
+    let server = ClickHouseServer::start();
+    let folder = tempfile::tempdir().unwrap();
+    let settings = settings(folder.path(), vec![server.url.clone()]);
+    recover(&start(&settings)).await;
 
-let staging = start_as(&settings, "staging");
-let version = Statement::new(VERSION);
-let error = staging.execute(&version).await.unwrap_err();
-assert!(error.summary().contains("another Umbel cluster"), "{error}");
-staging.execute_on_all(&version).await.unwrap_err();
+    let staging = start_as(&settings, "staging");
+    let version = Statement::new(VERSION);
+    let error = staging.execute(&version).await.unwrap_err();
+    assert!(error.summary().contains("another Umbel cluster"), "{error}");
+    staging.execute_on_all(&version).await.unwrap_err();
 }
 
 #[tokio::test]
 #[ignore = "system: needs chdb"]
 async fn a_read_needs_a_synchronized_replica_and_its_failure_does_not_stop_inserts() {
-let server = ClickHouseServer::start();
-let folder = tempfile::tempdir().unwrap();
-let mut settings = settings(folder.path(), vec![server.url.clone()]);
-recover(&start(&settings)).await;
+    let server = ClickHouseServer::start();
+    let folder = tempfile::tempdir().unwrap();
+    let mut settings = settings(folder.path(), vec![server.url.clone()]);
+    recover(&start(&settings)).await;
 
-// The tables are not replicated, so the server cannot synchronize them.
-settings.connection.is_replicated = true;
-let client = Client::new(settings.connection);
-client.replicas()[0].set_health(Health::Usable);
-let version = Statement::new(VERSION);
-let error = client.read(SYNC_REPORTS, &version).await.unwrap_err();
-assert!(error.summary().contains("newest rows"), "{error}");
+    // The tables are not replicated, so the server cannot synchronize them.
+    settings.connection.is_replicated = true;
+    let client = Client::new(settings.connection);
+    client.replicas()[0].set_health(Health::Usable);
+    let version = Statement::new(VERSION);
+    let error = client.read(SYNC_REPORTS, &version).await.unwrap_err();
+    assert!(error.summary().contains("newest rows"), "{error}");
 
-server.fault("mid_response");
-client.execute(&version, TEST_TIMEOUT).await.unwrap_err();
-assert_eq!(client.problem(), None);
+    server.fault("mid_response");
+    client.execute(&version, TEST_TIMEOUT).await.unwrap_err();
+    assert_eq!(client.problem(), None);
 }
