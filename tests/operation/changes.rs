@@ -48,7 +48,7 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
         &headers,
         br#"{"spec":{"thing":true}}"#,
     );
-    node.http("PUT", "/api/v1/devices/lamp", &headers, b"{}");
+    ctl(&node, &["device", "create", "lamp"]);
     hook.wait_for("/", 1);
     node.kill();
     fs::remove_dir_all(node.folder().join("data/state/spool")).unwrap();

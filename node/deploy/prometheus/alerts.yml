@@ -402,7 +402,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: '{{ $labels.instance }} cannot use a ClickHouse server'
-          action: '`umbel ctl nodes` shows the cause; fix it before the history spool is full'
+          action: '`umbel ctl node list` shows the cause; fix it before the history spool is full'
       - alert: UmbelHistoryLosesFiles
         expr: >-
           sum by (instance) (increase(umbel_history_evicted_files_total[1h])

@@ -39,7 +39,7 @@ tests:
           - exp_labels: { severity: ticket, job: umbel, instance: a }
             exp_annotations:
               summary: 'a cannot use a ClickHouse server'
-              action: '`umbel ctl nodes` shows the cause; fix it before the history spool is full'
+              action: '`umbel ctl node list` shows the cause; fix it before the history spool is full'
 
   - name: a node that stalls for minutes fires an alert, but a brief stall does not
     interval: 1m

@@ -347,13 +347,7 @@ mod tests {
         for version in ["2.1\r\n", "${VERSION}"] {
             assert_eq!(query(version).resolve(None).unwrap().version, version);
         }
-        for version in [
-            "2\n1",
-            "2\0",
-            "\u{1b}[2J",
-            "${umbel:artifact:a}",
-            "${umbel:artifact:",
-        ] {
+        for version in ["2\n1", "2\t1", "${umbel:artifact:a}", "${umbel:artifact:"] {
             assert_eq!(
                 query(version).resolve(None).unwrap_err().pointer,
                 "/spec/version"

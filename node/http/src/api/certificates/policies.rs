@@ -83,7 +83,7 @@ pub(crate) async fn attach(
     tag = "certificates",
     params(AttachmentPath),
     request_body(content = Object, example = json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "iot:Connect", "Resource": "client/door-7"}]})),
-    responses((status = 200, description = "The certificate", body = Shown), ChangeErrors)
+    responses((status = 200, description = "The certificate", body = Shown), WriteErrors)
 )]
 pub(crate) async fn put_inline(
     State(context): State<Context>,
