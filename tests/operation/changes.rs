@@ -42,13 +42,14 @@ fn g14_a_sink_and_an_event_stream_get_every_change_after_a_kill_and_a_lost_spool
     set(&node, "lamp", 1);
     let (last_id, _) = events.next_for_device("lamp");
     set(&node, "lamp", 2);
-    node.http(
-        "PUT",
-        "/api/v1/settings/events",
-        &headers,
-        br#"{"spec":{"thing":true}}"#,
-    );
-    ctl(&node, &["device", "create", "lamp"]);
+    let setting = node.folder().join("events.yaml");
+    fs::write(
+        &setting,
+        "kind: setting\nname: events\nspec: {thing: true}\n",
+    )
+    .unwrap();
+    ctl(&node, &["apply", "-f", setting.to_str().unwrap()]);
+    node.http("PUT", "/api/v1/devices/lamp", &headers, b"{}");
     hook.wait_for("/", 1);
     node.kill();
     fs::remove_dir_all(node.folder().join("data/state/spool")).unwrap();

@@ -191,9 +191,7 @@ impl RelayStatus {
         match record.session.as_ref().map(|session| session.link) {
             Some(Link::Up) => Self::Up(Some(record.epoch)),
             Some(Link::Lost { .. }) => Self::Stale,
-            Signal::Activity { .. } if record.presence == Presence::Offline => {
-                Self::Down(record.reason)
-            },
+            _ if record.presence == Presence::Offline => Self::Down(record.reason),
             Some(Link::Down { .. }) | None => Self::GONE,
         }
     }

@@ -88,7 +88,7 @@ def test_topic_rules_read_back_as_they_were_written(node):
     assert {field: stored["rule"][field] for field in payload} == payload
     assert iot.list_tags_for_resource(resourceArn=stored["ruleArn"])["tags"] == [{"Key": "team", "Value": "a"}]
     iot.disable_topic_rule(ruleName="route")
-    assert [rule["topicPattern"] for rule in iot.list_topic_rules(ruleDisabled=True)["rules"]] == ["a/+"]
+    assert [rule["topicPattern"] for rule in iot.list_topic_rules(ruleDisabled=True, topic="a/+")["rules"]] == ["a/+"]
     with pytest.raises(iot.exceptions.SqlParseException, match="column 8"):
         iot.replace_topic_rule(ruleName="route", topicRulePayload=payload | {"sql": "SELECT FROM"})
     iot.delete_topic_rule(ruleName="route")

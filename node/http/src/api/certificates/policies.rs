@@ -23,12 +23,7 @@ use umbel_services::{
 
 use super::{CertificatePath, find_in_scope, model::Certificate as Shown};
 use crate::{
-    api::{
-        Context,
-        body::JsonBody,
-        input::PathParams,
-        openapi::problems::{ChangeErrors, WriteErrors},
-    },
+    api::{Context, body::JsonBody, input::PathParams, openapi::problems::WriteErrors},
     audit::{AuditedDevice, policy_change},
     problem::{self, Problem},
 };
