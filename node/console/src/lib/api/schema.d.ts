@@ -761,6 +761,27 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/certificates/{id}/inline-policies/{policy}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Attach or replace an inline policy.
+         * @description The body is the policy document. Umbel stores it with the certificate instead of in the catalog, so every device can have its
+         *     own. It also applies to open connections. Detaching the policy deletes it. The caller also needs the permission to write policies.
+         */
+        put: operations["putInlinePolicy"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/certificates/{id}/policies/{policy}": {
         parameters: {
             query?: never;
@@ -1715,7 +1736,7 @@ export interface paths {
          * Delete a device.
          * @description Deletes its record, session and attributes, and disconnects it. The device can reconnect unless admission is limited to
          *     registered devices. As in AWS, its shadows are kept by default. `shadows=true` deletes them too, even if the device was
-         *     deleted earlier. `retained=true` does the same for its retained messages.
+         *     deleted earlier. `retained=true` does the same for its retained messages, and `history=true` for its history.
          */
         delete: operations["deleteDevice"];
         options?: never;
@@ -2074,6 +2095,32 @@ export interface paths {
          *     same ID.
          */
         get: operations["getDeviceHistory"];
+        put?: never;
+        post?: never;
+        /**
+         * Erase the history of a device.
+         * @description Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
+         *     the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
+         *     all devices and all shadows. Sinks and backups keep their copies.
+         */
+        delete: operations["eraseDeviceHistory"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/devices/{id}/history/erasure": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Get the state of the latest erasure of a device's history.
+         * @description Umbel forgets a purged erasure after 30 days.
+         */
+        get: operations["getDeviceHistoryErasure"];
         put?: never;
         post?: never;
         delete?: never;
@@ -2540,7 +2587,7 @@ export interface paths {
         /**
          * Get the history of a metric across devices.
          * @description Aggregates all samples of the devices that currently match a filter, such as a site or a query. The default is the last 24
-         *     hours in at most 500 steps.
+         *     hours in at most 500 steps. An unregistered ID with values counts as a device without attributes.
          */
         get: operations["getFleetHistory"];
         put?: never;
@@ -3444,7 +3491,7 @@ export interface paths {
         put?: never;
         /**
          * Evaluate a rule on a sample message.
-         * @description No action runs.
+         * @description No action runs. `get_thing_shadow()` needs permission to read all shadows.
          */
         post: operations["testRule"];
         delete?: never;
@@ -4712,6 +4759,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["AlertRuleSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        AlertRuleDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["AlertRuleSpecPatch"];
+        };
         /** @description A resource. */
         AlertRuleResource: {
             /** @description When the resource was last changed. */
@@ -4785,10 +4841,7 @@ export interface components {
              * @example type:camera
              */
             devices?: string;
-            /**
-             * @description Whether the rule is disabled.
-             * @default false
-             */
+            /** @description Whether the rule is disabled. */
             disabled?: boolean;
             /**
              * Evaluation interval
@@ -4799,7 +4852,6 @@ export interface components {
             /**
              * Duration
              * @description How long the condition must be true before an alert fires.
-             * @default 0s
              * @example 1m
              */
             for?: string;
@@ -4808,10 +4860,7 @@ export interface components {
              * @example flapping:true
              */
             match?: string;
-            /**
-             * @description For `metric`: older values are ignored.
-             * @default 1h
-             */
+            /** @description For `metric`: older values are ignored. */
             max_age?: string;
             /**
              * @description For `sink` and `site`: the maximum lag. Default: 10 minutes for `sink`, 1 hour for `site`.
@@ -4826,13 +4875,9 @@ export interface components {
             /**
              * Format: int32
              * @description Minimum number of devices that a group must have for an alert to start.
-             * @default 1
              */
             min_devices?: number;
-            /**
-             * @description The severity of the alerts.
-             * @default warning
-             */
+            /** @description The severity of the alerts. */
             severity?: string;
             /**
              * @description For `absent` and `stream`: the maximum time without data.
@@ -4868,9 +4913,112 @@ export interface components {
             /**
              * Expires within
              * @description For `certificate`: matches certificates that expire within this time.
-             * @default 14d
              */
             within?: string;
+        };
+        /** @description A condition that fires alerts. Fields that do not apply to the `type` are rejected. */
+        AlertRuleSpecPatch: {
+            /**
+             * Affected devices above
+             * @description Number or percentage of affected devices above which the alert fires. Default: 0.
+             */
+            above?: unknown;
+            /**
+             * Group by
+             * @description The field to group by. Each value has its own alert.
+             * @example region
+             */
+            by?: string | null;
+            /** @description The channels to notify. Default: all channels except those with `only_named`. */
+            channels?: string[] | null;
+            /**
+             * Affected devices to resolve
+             * @description Number or percentage of affected devices at or below which the alert resolves. Default: the value of `above`.
+             */
+            clear?: unknown;
+            /** @description Text for the recipients: what the alert means and what to do. */
+            description?: string | null;
+            /**
+             * @description A query that selects the devices to count. Default: all devices.
+             * @example type:camera
+             */
+            devices?: string | null;
+            /** @description Whether the rule is disabled. */
+            disabled?: boolean | null;
+            /**
+             * Evaluation interval
+             * @description The evaluation interval. Default: 2 s for `offline`, `query` and `rollout`, 1 h for `certificate`, otherwise 15 s.
+             * @example 15s
+             */
+            every?: string | null;
+            /**
+             * Duration
+             * @description How long the condition must be true before an alert fires.
+             * @example 1m
+             */
+            for?: string | null;
+            /**
+             * @description For `query`: the query that matches affected devices.
+             * @example flapping:true
+             */
+            match?: string | null;
+            /** @description For `metric`: older values are ignored. */
+            max_age?: string | null;
+            /**
+             * @description For `sink` and `site`: the maximum lag. Default: 10 minutes for `sink`, 1 hour for `site`.
+             * @example 10m
+             */
+            max_lag?: string | null;
+            /**
+             * @description For `metric` and `absent`: the metric name.
+             * @example temperature
+             */
+            metric?: string | null;
+            /**
+             * Format: int32
+             * @description Minimum number of devices that a group must have for an alert to start.
+             */
+            min_devices?: number | null;
+            /** @description The severity of the alerts. */
+            severity?: string | null;
+            /**
+             * @description For `absent` and `stream`: the maximum time without data.
+             * @example 10m
+             */
+            silent_for?: string | null;
+            /**
+             * @description For `stream`: the stream name.
+             * @example telemetry
+             */
+            stream?: string | null;
+            /**
+             * @description The type of the rule. `offline`, `query`, `metric` and `absent` count devices.
+             * @example offline
+             */
+            type?: string;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /**
+             * Format: double
+             * @description For `metric`: a device is affected if its value is above this threshold.
+             */
+            value_above?: number | null;
+            /**
+             * Format: double
+             * @description For `metric`: a device is affected if its value is below this threshold.
+             */
+            value_below?: number | null;
+            /**
+             * Value to resolve
+             * Format: double
+             * @description For `metric`: the value at which a device is no longer affected.
+             */
+            value_clear?: number | null;
+            /**
+             * Expires within
+             * @description For `certificate`: matches certificates that expire within this time.
+             */
+            within?: string | null;
         };
         /** @description An entry in the timeline of an alert. */
         AlertStep: {
@@ -4901,6 +5049,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ArtifactSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        ArtifactDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["ArtifactSpecPatch"];
         };
         /** @description The replicas of an artifact's file. */
         ArtifactFile: {
@@ -4978,6 +5135,29 @@ export interface components {
              */
             version: string;
         };
+        /** @description A firmware file. An upload creates it, and only its description and device types can change. */
+        ArtifactSpecPatch: {
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description The device types that can install the file. Rollouts skip all other devices. Default: all devices. */
+            device_types?: string[] | null;
+            /** @description The SHA-256 of the file, in hexadecimal. */
+            sha256?: string;
+            /** @description A signature of the file, in Base64. Devices verify it. */
+            signature?: string | null;
+            /**
+             * Format: int64
+             * @description The size in bytes.
+             */
+            size?: number;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /**
+             * @description The version that a device reports after the installation.
+             * @example 2.1.0
+             */
+            version?: string;
+        };
         /** @description The state of the firmware files on the reachable nodes. */
         ArtifactStatus: {
             /** @description One entry for each artifact. */
@@ -5001,14 +5181,10 @@ export interface components {
         };
         /** @description A simulated provisioning request. */
         Attempt: {
-            /**
-             * @description The bootstrap or manufacturer certificate that the device presents, as PEM. Any further certificates are its CA's.
-             * @default null
-             */
+            /** @description The bootstrap or manufacturer certificate that the device presents, as PEM. Any further certificates are its CA's. */
             certificate?: string | null;
             /**
              * @description The parameters that the device sends.
-             * @default {}
              * @example {
              *       "SerialNumber": "1"
              *     }
@@ -5031,11 +5207,15 @@ export interface components {
             /** @description The client address. */
             address?: string | null;
             /** @description The changed values after the request. */
-            after?: Record<string, unknown> | null;
+            after?: {
+                [key: string]: unknown;
+            } | null;
             /** @description The time of the request, by the clock of the node that received it. */
             at: components["schemas"]["Moment"];
             /** @description The changed values before the request. */
-            before?: Record<string, unknown> | null;
+            before?: {
+                [key: string]: unknown;
+            } | null;
             /**
              * @description The actor: a user, `token:…`, `device:…`, `local` or `anonymous`.
              * @example anna
@@ -5094,6 +5274,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["AuthoritySpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        AuthorityDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["AuthoritySpecPatch"];
+        };
         /** @description A resource. */
         AuthorityResource: {
             /** @description When the resource was last changed. */
@@ -5142,10 +5331,7 @@ export interface components {
         };
         /** @description A CA that signs device certificates. */
         AuthoritySpec: {
-            /**
-             * @description Whether the CA's certificates are bootstrap certificates, valid only for provisioning.
-             * @default false
-             */
+            /** @description Whether the CA's certificates are bootstrap certificates, valid only for provisioning. */
             bootstrap?: boolean;
             /** @description The CA certificate, as PEM. */
             certificate: string;
@@ -5153,57 +5339,91 @@ export interface components {
             description?: string;
             /**
              * @description The type of key to generate for a device that requests a certificate without a key: `p-256`, `p-384` or `rsa-2048`.
-             * @default p-256
              * @example rsa-2048
              */
             device_keys?: string;
-            /**
-             * @description Whether the registration of new certificates is disabled.
-             * @default false
-             */
+            /** @description Whether the registration of new certificates is disabled. */
             inactive?: boolean;
             /** @description The CA's private key, as PEM. With the key, every node can sign certificates. Shown as `set`. */
             key?: string;
             /**
              * Unregistered certificates
              * @description How to handle unregistered certificates: `admit`, `register` or `refuse`.
-             * @default admit
              * @example register
              */
             newcomers?: string;
-            /**
-             * @description Whether the CA's certificates are valid only for devices that are registered at `site`.
-             * @default false
-             */
+            /** @description Whether the CA's certificates are valid only for devices that are registered at `site`. */
             only_site?: boolean;
             /**
              * Format: int64
              * @description Maximum number of new certificates that each node registers per minute.
-             * @default 600
              */
             per_minute?: number;
             /** @description Stored for compatibility with AWS tools. */
             role_arn?: string;
-            /**
-             * @description Whether the CA is trusted only while `tls.ca` contains it.
-             * @default false
-             */
+            /** @description Whether the CA is trusted only while `tls.ca` contains it. */
             signs_only?: boolean;
             /**
              * @description The site whose devices this CA signs for. A CA without a site signs for the devices that no other CA covers.
              * @example hq
              */
             site?: string;
-            /**
-             * @description Stored for compatibility with AWS tools.
-             * @default false
-             */
+            /** @description Stored for compatibility with AWS tools. */
             sni_only?: boolean;
             /**
              * @description The provisioning template for unregistered certificates: a template name, or an AWS document as an object or a string.
              *     Without a template, an operator must activate each certificate.
              */
-            template?: Record<string, unknown>;
+            template?: unknown;
+        };
+        /** @description A CA that signs device certificates. */
+        AuthoritySpecPatch: {
+            /** @description Whether the CA's certificates are bootstrap certificates, valid only for provisioning. */
+            bootstrap?: boolean | null;
+            /** @description The CA certificate, as PEM. */
+            certificate?: string;
+            /** @description A free-text description. */
+            description?: string | null;
+            /**
+             * @description The type of key to generate for a device that requests a certificate without a key: `p-256`, `p-384` or `rsa-2048`.
+             * @example rsa-2048
+             */
+            device_keys?: string | null;
+            /** @description Whether the registration of new certificates is disabled. */
+            inactive?: boolean | null;
+            /** @description The CA's private key, as PEM. With the key, every node can sign certificates. Shown as `set`. */
+            key?: string | null;
+            /**
+             * Unregistered certificates
+             * @description How to handle unregistered certificates: `admit`, `register` or `refuse`.
+             * @example register
+             */
+            newcomers?: string | null;
+            /** @description Whether the CA's certificates are valid only for devices that are registered at `site`. */
+            only_site?: boolean | null;
+            /**
+             * Format: int64
+             * @description Maximum number of new certificates that each node registers per minute.
+             */
+            per_minute?: number | null;
+            /** @description Stored for compatibility with AWS tools. */
+            role_arn?: string | null;
+            /** @description Whether the CA is trusted only while `tls.ca` contains it. */
+            signs_only?: boolean | null;
+            /**
+             * @description The site whose devices this CA signs for. A CA without a site signs for the devices that no other CA covers.
+             * @example hq
+             */
+            site?: string | null;
+            /** @description Stored for compatibility with AWS tools. */
+            sni_only?: boolean | null;
+            /**
+             * @description The provisioning template for unregistered certificates: a template name, or an AWS document as an object or a string.
+             *     Without a template, an operator must activate each certificate.
+             */
+            template?: unknown;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         AuthorizerDefinition: {
@@ -5213,6 +5433,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["AuthorizerSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        AuthorizerDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["AuthorizerSpecPatch"];
         };
         /** @description A resource. */
         AuthorizerResource: {
@@ -5304,6 +5533,52 @@ export interface components {
              */
             url: string;
         };
+        /** @description An external service that authenticates clients. */
+        AuthorizerSpecPatch: {
+            /** @description Clients may also select this `aws` authorizer on a listener that has an `http` or `jwt` authorizer. */
+            all_listeners?: boolean | null;
+            /** @description The required `aud` claim. */
+            audience?: string | null;
+            /** @description The claim that must contain `audience`. Use `client_id` for the access tokens of Amazon Cognito. Default: `aud`. */
+            audience_claim?: string | null;
+            /** @description The `Authorization` header of each request. */
+            authorization?: string | null;
+            /**
+             * CA certificates
+             * @description CA certificates (PEM) that verify the service. Default: the CAs of the system.
+             */
+            ca?: string | null;
+            /** @description How long a node reuses a decision or a key set, from `0s` to `1h`. Default: `1m`. */
+            cache_for?: string | null;
+            /** @description `apps` (default), or `devices` if the service checks that the client ID belongs to the client. */
+            clients?: string | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description Reject all clients. */
+            disabled?: boolean | null;
+            /** @description With `clients: devices`: devices also get what the policies of their groups allow. `Deny` statements always apply. */
+            group_allows?: boolean | null;
+            /** @description The required `iss` claim. */
+            issuer?: string | null;
+            /** @description The policy of a client whose response or token has no `acl`. */
+            policy?: string | null;
+            /** @description RSA public keys (PEM). If set, one of them must have signed the token. */
+            signing_keys?: string[] | null;
+            /** @description The name of the parameter that holds the client's token. */
+            token_key?: string | null;
+            /**
+             * @description The dialect: `aws` (custom authorizer), `http` (as in EMQX) or `jwt`.
+             * @example http
+             */
+            type?: string;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /**
+             * @description The HTTPS address of the service. For `jwt`, the address of the key set (JWKS).
+             * @example https://auth.example.com/mqtt
+             */
+            url?: string;
+        };
         /** @description The settings in `[backup]`. */
         BackupSchedule: {
             /** @description A directory, or `s3://BUCKET/PREFIX`. */
@@ -5358,7 +5633,9 @@ export interface components {
              */
             overridden_by?: string | null;
             /** @description The policy document. */
-            spec: Record<string, unknown>;
+            spec: {
+                [key: string]: unknown;
+            };
         };
         /** @description A camera. */
         Camera: {
@@ -5438,7 +5715,9 @@ export interface components {
         /** @description The settings that Umbel sends to a camera. */
         CameraSettings: {
             /** @description All settings: the requested values, and defaults for the rest. */
-            settings: Record<string, unknown>;
+            settings: {
+                [key: string]: unknown;
+            };
             /** @description Always `true`. */
             success: boolean;
         };
@@ -5454,6 +5733,10 @@ export interface components {
             device?: string | null;
             /** @description The SHA-256 hash of the DER encoding. */
             id: string;
+            /** @description The documents of the attached policies that are stored with the certificate, by name. */
+            inline_policies?: {
+                [key: string]: unknown;
+            } | null;
             /** @description The certificate ID of the issuing CA. */
             issuer?: string | null;
             last_used?: null | components["schemas"]["Moment"];
@@ -5595,11 +5878,15 @@ export interface components {
             /** @description Whether the shadow was deleted. */
             deleted: boolean;
             /** @description The whole desired state. */
-            desired: Record<string, unknown>;
+            desired: {
+                [key: string]: unknown;
+            };
             /** @enum {string} */
             kind: "shadow";
             /** @description The whole reported state. */
-            reported: Record<string, unknown>;
+            reported: {
+                [key: string]: unknown;
+            };
             /** @description The shadow name, or `$classic` for the classic shadow. */
             shadow: string;
             /**
@@ -5624,7 +5911,9 @@ export interface components {
             /** @enum {string} */
             kind: "attributes";
             /** @description The type, site, groups, tags and other fields that are set. */
-            registration: Record<string, unknown>;
+            registration: {
+                [key: string]: unknown;
+            };
             /**
              * Format: int64
              * @description The new revision.
@@ -5649,7 +5938,54 @@ export interface components {
             unavailable_shards: number[];
         };
         /** @description A committed change. */
-        ChangeRecord: components["schemas"]["ChangeContent"] & {
+        ChangeRecord: {
+            /** @description The time of the change. */
+            at: components["schemas"]["Moment"];
+            author: components["schemas"]["ChangeAuthor"];
+            /** @description Whether the shadow was deleted. */
+            deleted: boolean;
+            /** @description The whole desired state. */
+            desired: {
+                [key: string]: unknown;
+            };
+            /** @description The device ID, or the client ID of an app. */
+            device: string;
+            /** @description A unique ID, which is the same on every node. */
+            id: string;
+            /** @enum {string} */
+            kind: "shadow";
+            /** @description The whole reported state. */
+            reported: {
+                [key: string]: unknown;
+            };
+            /** @description The shadow name, or `$classic` for the classic shadow. */
+            shadow: string;
+            /**
+             * Format: int64
+             * @description The shadow version.
+             */
+            version: number;
+        } | {
+            /** @description Whether the client is an app. */
+            app: boolean;
+            /** @description The time of the change. */
+            at: components["schemas"]["Moment"];
+            author: components["schemas"]["ChangeAuthor"];
+            /** @description The device ID, or the client ID of an app. */
+            device: string;
+            /**
+             * Format: int64
+             * @description The epoch of the connection.
+             */
+            epoch: number;
+            /** @description A unique ID, which is the same on every node. */
+            id: string;
+            /** @enum {string} */
+            kind: "presence";
+            /** @description The reason for the state. */
+            reason: string;
+            state: components["schemas"]["State"];
+        } | {
             /** @description The time of the change. */
             at: components["schemas"]["Moment"];
             author: components["schemas"]["ChangeAuthor"];
@@ -5657,6 +5993,37 @@ export interface components {
             device: string;
             /** @description A unique ID, which is the same on every node. */
             id: string;
+            /** @enum {string} */
+            kind: "attributes";
+            /** @description The type, site, groups, tags and other fields that are set. */
+            registration: {
+                [key: string]: unknown;
+            };
+            /**
+             * Format: int64
+             * @description The new revision.
+             */
+            revision: number;
+        } | {
+            /** @description The time of the change. */
+            at: components["schemas"]["Moment"];
+            author: components["schemas"]["ChangeAuthor"];
+            /** @description The device ID, or the client ID of an app. */
+            device: string;
+            /** @description A unique ID, which is the same on every node. */
+            id: string;
+            /** @enum {string} */
+            kind: "deleted";
+        } | {
+            /** @description The time of the change. */
+            at: components["schemas"]["Moment"];
+            author: components["schemas"]["ChangeAuthor"];
+            /** @description The device ID, or the client ID of an app. */
+            device: string;
+            /** @description A unique ID, which is the same on every node. */
+            id: string;
+            /** @enum {string} */
+            kind: "left_scope";
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ChannelDefinition: {
@@ -5666,6 +6033,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ChannelSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        ChannelDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["ChannelSpecPatch"];
         };
         /** @description A resource. */
         ChannelResource: {
@@ -5715,23 +6091,19 @@ export interface components {
         };
         /** @description A destination for notifications. Fields that do not apply to the `type` are rejected. Secrets are shown as `set`. */
         ChannelSpec: {
-            /**
-             * @description Whether to allow unencrypted `http://` to another machine.
-             * @default false
-             */
+            /** @description Whether to allow unencrypted `http://` to another machine. */
             allow_http?: boolean;
-            /** @description For `webhook`: the value of the `Authorization` header. Secret. */
+            /** @description For `webhook`: the value of the `Authorization` header. Stored encrypted and shown as `set`. */
             authorization?: string | null;
-            /**
-             * @description For `telegram`: the base URL of the Bot API.
-             * @default https://api.telegram.org
-             */
+            /** @description For `telegram`: the base URL of the Bot API. */
             base_url?: string;
             /** @description The CA certificate that verifies the server, as PEM. */
             ca?: string;
             /**
-             * @description For `telegram`: the camera notifications to send. Use `false` for none, or switches for `motion`, `person`, `sound` and
-             *     `connection`. Default: all except `sound`, or none with `only_named`.
+             * @description For `telegram`: the camera notifications to send. Use `false` for none, or switches for `motion`, `person`, `sound` and `connection`. Default: all except `sound`, or none with `only_named`.
+             * @example {
+             *       "sound": true
+             *     }
              */
             cameras?: unknown;
             /** @description For `telegram`: the chat ID, or `@name`. */
@@ -5743,20 +6115,14 @@ export interface components {
             console_url?: string;
             /** @description A free-text description. */
             description?: string;
-            /**
-             * @description Whether the channel is disabled.
-             * @default false
-             */
+            /** @description Whether the channel is disabled. */
             disabled?: boolean;
             /**
              * @description For `email`: the sender.
              * @example umbel@example.com
              */
             from?: string;
-            /**
-             * @description How long a notification waits so that others can be batched into the same message.
-             * @default 1s
-             */
+            /** @description How long a notification waits so that others can be batched into the same message. */
             group_wait?: string;
             /**
              * @description For `email`: the mail server.
@@ -5766,46 +6132,35 @@ export interface components {
             /**
              * Format: int32
              * @description Maximum number of messages per hour. Further notifications are delayed and batched.
-             * @default 30
              */
             max_per_hour?: number;
-            /**
-             * @description The minimum severity of the alerts that the channel receives.
-             * @default info
-             */
+            /** @description The minimum severity of the alerts that the channel receives. */
             min_severity?: string;
-            /**
-             * @description Whether the channel receives only the alerts of rules that name it.
-             * @default false
-             */
+            /** @description Whether the channel receives only the alerts of rules that name it. */
             only_named?: boolean;
-            /** @description For `email`: the password. Secret. */
+            /** @description For `email`: the password. Stored encrypted and shown as `set`. */
             password?: string | null;
             /**
              * Format: int32
              * @description For `email`: the port. Default: 587, 465 or 25, depending on `tls`.
              */
             port?: number;
-            /**
-             * @description The interval of reminders for unacknowledged alerts, or `never`.
-             * @default 4h
-             */
+            /** @description The interval of reminders for unacknowledged alerts, or `never`. */
             repeat?: string;
-            /** @description For `webhook`: the key that signs requests, as in Standard Webhooks. Secret. */
+            /** @description For `webhook`: the key that signs requests, as in Standard Webhooks. Stored encrypted and shown as `set`. */
             secret?: string | null;
-            /**
-             * @description Whether to send a notification when an alert resolves.
-             * @default true
-             */
+            /** @description Whether to send a notification when an alert resolves. */
             send_resolved?: boolean;
-            /**
-             * @description For `email`: the TLS mode.
-             * @default starttls
-             */
+            /** @description For `email`: the TLS mode. */
             tls?: string;
-            /** @description For `email`: one recipient or a list of recipients. */
+            /**
+             * @description For `email`: one recipient or a list of recipients.
+             * @example [
+             *       "ops@example.com"
+             *     ]
+             */
             to?: unknown;
-            /** @description For `telegram`: the bot token. Secret. */
+            /** @description For `telegram`: the bot token. Stored encrypted and shown as `set`. */
             token?: string | null;
             /**
              * @description For `mqtt`: the topic to publish to on this cluster.
@@ -5824,7 +6179,102 @@ export interface components {
             url?: string;
             /** @description For `email`: the user name. */
             username?: string;
-            /** @description For `slack`: the URL of the incoming webhook. For `webhook`: use it instead of `url` if the URL contains a token. Secret. */
+            /** @description For `slack`: the URL of the incoming webhook. For `webhook`: use it instead of `url` if the URL contains a token. Stored encrypted and shown as `set`. */
+            webhook_url?: string | null;
+        };
+        /** @description A destination for notifications. Fields that do not apply to the `type` are rejected. Secrets are shown as `set`. */
+        ChannelSpecPatch: {
+            /** @description Whether to allow unencrypted `http://` to another machine. */
+            allow_http?: boolean | null;
+            /** @description For `webhook`: the value of the `Authorization` header. Stored encrypted and shown as `set`. */
+            authorization?: string | null;
+            /** @description For `telegram`: the base URL of the Bot API. */
+            base_url?: string | null;
+            /** @description The CA certificate that verifies the server, as PEM. */
+            ca?: string | null;
+            /**
+             * @description For `telegram`: the camera notifications to send. Use `false` for none, or switches for `motion`, `person`, `sound` and `connection`. Default: all except `sound`, or none with `only_named`.
+             * @example {
+             *       "sound": true
+             *     }
+             */
+            cameras?: unknown;
+            /** @description For `telegram`: the chat ID, or `@name`. */
+            chat_id?: unknown;
+            /**
+             * @description The URL at which recipients reach the console.
+             * @example https://umbel.example.com:8444
+             */
+            console_url?: string | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description Whether the channel is disabled. */
+            disabled?: boolean | null;
+            /**
+             * @description For `email`: the sender.
+             * @example umbel@example.com
+             */
+            from?: string | null;
+            /** @description How long a notification waits so that others can be batched into the same message. */
+            group_wait?: string | null;
+            /**
+             * @description For `email`: the mail server.
+             * @example smtp.example.com
+             */
+            host?: string | null;
+            /**
+             * Format: int32
+             * @description Maximum number of messages per hour. Further notifications are delayed and batched.
+             */
+            max_per_hour?: number | null;
+            /** @description The minimum severity of the alerts that the channel receives. */
+            min_severity?: string | null;
+            /** @description Whether the channel receives only the alerts of rules that name it. */
+            only_named?: boolean | null;
+            /** @description For `email`: the password. Stored encrypted and shown as `set`. */
+            password?: string | null;
+            /**
+             * Format: int32
+             * @description For `email`: the port. Default: 587, 465 or 25, depending on `tls`.
+             */
+            port?: number | null;
+            /** @description The interval of reminders for unacknowledged alerts, or `never`. */
+            repeat?: string | null;
+            /** @description For `webhook`: the key that signs requests, as in Standard Webhooks. Stored encrypted and shown as `set`. */
+            secret?: string | null;
+            /** @description Whether to send a notification when an alert resolves. */
+            send_resolved?: boolean | null;
+            /** @description For `email`: the TLS mode. */
+            tls?: string | null;
+            /**
+             * @description For `email`: one recipient or a list of recipients.
+             * @example [
+             *       "ops@example.com"
+             *     ]
+             */
+            to?: unknown;
+            /** @description For `telegram`: the bot token. Stored encrypted and shown as `set`. */
+            token?: string | null;
+            /**
+             * @description For `mqtt`: the topic to publish to on this cluster.
+             * @example alerts/ops
+             */
+            topic?: string | null;
+            /**
+             * @description The type of destination.
+             * @example webhook
+             */
+            type?: string;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /**
+             * @description For `webhook`: the URL that receives the JSON POST requests.
+             * @example https://example.com/hook
+             */
+            url?: string | null;
+            /** @description For `email`: the user name. */
+            username?: string | null;
+            /** @description For `slack`: the URL of the incoming webhook. For `webhook`: use it instead of `url` if the URL contains a token. Stored encrypted and shown as `set`. */
             webhook_url?: string | null;
         };
         /** @description The result of a readiness check. */
@@ -5858,13 +6308,9 @@ export interface components {
             /**
              * Format: int32
              * @description Delete events that started and were received more than this number of days ago.
-             * @default 28
              */
             days?: number;
-            /**
-             * @description Count the events without deleting them.
-             * @default false
-             */
+            /** @description Count the events without deleting them. */
             dry_run?: boolean;
         };
         /** @description An MQTT client: a device or an app. */
@@ -6007,6 +6453,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["CommandSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        CommandDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["CommandSpecPatch"];
+        };
         /** @description A parameter of a command. */
         CommandParameter: {
             /** @description The value to use if the parameter is omitted and was never set before. */
@@ -6068,13 +6523,12 @@ export interface components {
         /** @description A stored command. Umbel sends its payload when a command has this name and no payload of its own. */
         CommandSpec: {
             /** @description Free-form data for tools. */
-            annotations?: Record<string, unknown>;
+            annotations?: {
+                [key: string]: unknown;
+            };
             /** @description The media type of the payload. */
             content_type?: string;
-            /**
-             * @description Whether the command can no longer be sent.
-             * @default false
-             */
+            /** @description Whether the command can no longer be sent. */
             deprecated?: boolean;
             /** @description A free-text description. */
             description?: string;
@@ -6082,6 +6536,25 @@ export interface components {
             payload?: unknown;
             /** @description A binary payload in Base64, instead of `payload`. */
             payload_base64?: string;
+        };
+        /** @description A stored command. Umbel sends its payload when a command has this name and no payload of its own. */
+        CommandSpecPatch: {
+            /** @description Free-form data for tools. */
+            annotations?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description The media type of the payload. */
+            content_type?: string | null;
+            /** @description Whether the command can no longer be sent. */
+            deprecated?: boolean | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description The payload as JSON. */
+            payload?: unknown;
+            /** @description A binary payload in Base64, instead of `payload`. */
+            payload_base64?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ConfigurationDefinition: {
@@ -6091,6 +6564,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ConfigurationSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        ConfigurationDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["ConfigurationSpecPatch"];
         };
         /** @description The progress of configuration delivery. */
         ConfigurationProgress: {
@@ -6175,21 +6657,49 @@ export interface components {
             /** @description A free-text description. */
             description?: string;
             /** @description A JSON Schema that every version must match. */
-            schema?: Record<string, unknown>;
+            schema?: unknown;
             /**
              * @description The site that the configuration applies to, or `*` for all.
-             * @default *
              * @example hq
              */
             site?: string;
             /**
              * @description The device type that the configuration applies to, or `*` for all.
-             * @default *
              * @example camera
              */
             type?: string;
             /** @description The content of each version, by version number. Versions are immutable. You can remove an inactive version. */
-            versions: Record<string, unknown>;
+            versions: {
+                [key: string]: unknown;
+            };
+        };
+        /** @description Versioned settings for devices. */
+        ConfigurationSpecPatch: {
+            /**
+             * @description The version that devices should run. Default: the latest.
+             * @example v2.3
+             */
+            active?: string | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description A JSON Schema that every version must match. */
+            schema?: unknown;
+            /**
+             * @description The site that the configuration applies to, or `*` for all.
+             * @example hq
+             */
+            site?: string | null;
+            /**
+             * @description The device type that the configuration applies to, or `*` for all.
+             * @example camera
+             */
+            type?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description The content of each version, by version number. Versions are immutable. You can remove an inactive version. */
+            versions?: {
+                [key: string]: unknown;
+            };
         };
         /** @description The distribution of client connections over the gateways that accept clients. */
         ConnectionBalance: {
@@ -6399,6 +6909,8 @@ export interface components {
             reason?: string | null;
             /** @description The region of the site. */
             region?: string | null;
+            /** @description The client ID of the bridge or gateway that the state depends on. */
+            relay?: string | null;
             /**
              * Format: int64
              * @description The revision of the attributes. It increases with each change and serves as the `ETag`.
@@ -6442,9 +6954,13 @@ export interface components {
              * @description With `?origin=true`: the configuration and version that set each value, by JSON pointer. `device` means the device's own
              *     attribute.
              */
-            origin?: Record<string, unknown>;
+            origin?: {
+                [key: string]: unknown;
+            };
             /** @description With `?origin=true`: the configuration that the device reports. */
-            reported?: Record<string, unknown>;
+            reported?: {
+                [key: string]: unknown;
+            };
             /** @description When this became the desired configuration. */
             updated_at?: components["schemas"]["Moment"];
         };
@@ -6534,6 +7050,18 @@ export interface components {
             /** @description A zone, such as a room, hall or yard. */
             zone?: string | null;
         };
+        /** @description The location of a device within its site. */
+        DeviceLocationPatch: {
+            /** @description Directions for finding the device. */
+            description?: string | null;
+            /** @description The floor, as a number or a string. Responses always use a string. */
+            floor?: unknown;
+            gps?: null | components["schemas"]["Gps"];
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description A zone, such as a room, hall or yard. */
+            zone?: string | null;
+        };
         /** @description The profile of a device. */
         DeviceProfile: {
             /** @description The commands that the device supports. Send their parameters as the `payload` of a command. */
@@ -6561,7 +7089,9 @@ export interface components {
             pending_additions: string[];
             pending_removals: string[];
             /** @description The last 10 syncs that delivered changes, newest first: `version`, `synced_at`, `additions`, `removals`, `full`. */
-            sync_history: Record<string, unknown>[];
+            sync_history: {
+                [key: string]: unknown;
+            }[];
         };
         /** @description A page of devices. */
         Devices: {
@@ -6690,11 +7220,158 @@ export interface components {
             sync_version: number;
         };
         /** @description A change event of a device or an app. */
-        Event: components["schemas"]["Change"] & {
+        Event: {
             /** @description The time of the event. */
             at: components["schemas"]["Moment"];
             /** @description The ID of the device or app. */
             client: string;
+            /**
+             * Format: int64
+             * @description The epoch of the connection.
+             */
+            epoch: number;
+            /** @description Whether the device recently lost its connection too often. */
+            flapping: boolean;
+            /** @enum {string} */
+            kind: "presence";
+            /** @description The reason. */
+            reason?: string | null;
+            /**
+             * Format: int64
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
+             */
+            sequence: number;
+            /** @description The new state. */
+            state: components["schemas"]["State"];
+        } | {
+            /** @description The time of the event. */
+            at: components["schemas"]["Moment"];
+            /** @description The ID of the device or app. */
+            client: string;
+            /** @description Whether the shadow was deleted. */
+            deleted: boolean;
+            /** @enum {string} */
+            kind: "shadow";
+            /**
+             * Format: int64
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
+             */
+            sequence: number;
+            /** @description The shadow name, or `$classic` for the classic shadow. */
+            shadow: string;
+            /**
+             * Format: int64
+             * @description The shadow version.
+             */
+            version: number;
+        } | {
+            /** @description The time of the event. */
+            at: components["schemas"]["Moment"];
+            /** @description The ID of the device or app. */
+            client: string;
+            /** @enum {string} */
+            kind: "attributes";
+            /**
+             * Format: int64
+             * @description The new revision.
+             */
+            revision: number;
+            /**
+             * Format: int64
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
+             */
+            sequence: number;
+        } | {
+            /** @description The time of the event. */
+            at: components["schemas"]["Moment"];
+            /** @description The certificate ID. */
+            certificate: string;
+            /** @description The ID of the device or app. */
+            client: string;
+            /** @description The expiry time. */
+            ends_at: components["schemas"]["Moment"];
+            /** @enum {string} */
+            kind: "expiring";
+            /**
+             * Format: int64
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
+             */
+            sequence: number;
+        } | {
+            /** @description The time of the event. */
+            at: components["schemas"]["Moment"];
+            /** @description The ID of the device or app. */
+            client: string;
+            /** @description The command ID, if the execution has no rollout. */
+            command?: string | null;
+            /** @enum {string} */
+            kind: "execution";
+            /** @description The reason. */
+            reason?: string | null;
+            /** @description The rollout, if the execution belongs to one. */
+            rollout?: string | null;
+            /**
+             * Format: int64
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
+             */
+            sequence: number;
+            /** @description The new status. */
+            status: string;
+        } | {
+            /** @description The time of the event. */
+            at: components["schemas"]["Moment"];
+            /** @description The ID of the device or app. */
+            client: string;
+            /** @description The event ID that the device assigned. */
+            id: string;
+            /** @enum {string} */
+            kind: "event";
+            /** @description The event kind. */
+            name: string;
+            /**
+             * Format: int64
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
+             */
+            sequence: number;
+        } | {
+            /** @description The time of the event. */
+            at: components["schemas"]["Moment"];
+            /** @description The ID of the device or app. */
+            client: string;
+            /** @enum {string} */
+            kind: "deleted";
+            /**
+             * Format: int64
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
+             */
+            sequence: number;
+        } | {
+            /** @description The time of the event. */
+            at: components["schemas"]["Moment"];
+            /** @description The ID of the device or app. */
+            client: string;
+            /** @enum {string} */
+            kind: "quarantined";
+            /**
+             * Format: int64
+             * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
+             *     different number on another node. With `resume`, a replayed event can repeat a number.
+             */
+            sequence: number;
+        } | {
+            /** @description The time of the event. */
+            at: components["schemas"]["Moment"];
+            /** @description The ID of the device or app. */
+            client: string;
+            /** @enum {string} */
+            kind: "released";
             /**
              * Format: int64
              * @description An increasing sequence number, with gaps after a restart. Each node has its own sequence, so the same event has a
@@ -6814,7 +7491,9 @@ export interface components {
             /** @description Such as `DEVICE_NOT_REGISTERED`, `INVALID_EVENT_FORMAT`, `UPLOAD_TOO_LARGE` or `RATE_LIMITED`. */
             code: string;
             /** @description Always empty. */
-            details: Record<string, unknown>;
+            details: {
+                [key: string]: unknown;
+            };
             /** @description A human-readable error message. */
             error: string;
             /** @description Always `false`. */
@@ -6920,6 +7599,15 @@ export interface components {
             /** Format: double */
             lng: number;
         };
+        /** @description A position in degrees (WGS 84). North and east are positive. */
+        GpsPatch: {
+            /** Format: double */
+            lat?: number;
+            /** Format: double */
+            lng?: number;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         GroupDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -6928,6 +7616,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["GroupSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        GroupDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["GroupSpecPatch"];
         };
         /** @description A resource. */
         GroupResource: {
@@ -7000,6 +7697,33 @@ export interface components {
                 [key: string]: string;
             };
         };
+        /** @description A set of devices, assigned explicitly (static) or selected by a query (dynamic). */
+        GroupSpecPatch: {
+            /** @description Attributes of the group itself, as in AWS. */
+            attributes?: {
+                [key: string]: string | null;
+            } | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /**
+             * @description The parent group. A hierarchy has at most seven levels. A dynamic group cannot have a parent.
+             * @example building-7
+             */
+            parent?: string | null;
+            /** @description Policies for the devices of this group and its subgroups, in addition to the policies of their certificates. */
+            policies?: string[] | null;
+            /**
+             * @description A query in the AWS fleet indexing syntax. It makes the group dynamic, so devices cannot be assigned to it.
+             * @example type:camera AND site:hq
+             */
+            query?: string | null;
+            /** @description Key-value pairs for scripts, as in AWS. */
+            tags?: {
+                [key: string]: string | null;
+            } | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
         /** @description The heartbeat statistics of a device for one day. */
         HeartbeatDay: {
             /** @description The date in the requested `time_zone`, such as `2026-11-20`. */
@@ -7031,12 +7755,25 @@ export interface components {
          *       "status": "operational"
          *     }
          */
-        HeartbeatRequest: Record<string, unknown>;
+        HeartbeatRequest: {
+            [key: string]: unknown;
+        };
         /**
          * @deprecated
          * @description Former name of `ProvisioningRejection`.
          */
         Hindrance: components["schemas"]["ProvisioningRejection"];
+        /** @description The erasure of a device's history. */
+        HistoryErasure: {
+            /** @description The device ID. */
+            device: string;
+            /** @description The data that arrived before this time is unreadable. */
+            erased_before: components["schemas"]["Moment"];
+            /** @description Whether the data is also removed from the history files of all nodes, from their archives and from ClickHouse. */
+            purged: boolean;
+            /** @description Whether the latest values and the shadow history are also removed from the Raft logs, snapshots and state files. */
+            scrubbed: boolean;
+        };
         /** @description The data that is missing from a response. */
         HistoryGaps: {
             /** @description Nodes that could not read all of their files. Their logs name the files. */
@@ -7046,7 +7783,10 @@ export interface components {
              *     restore, these are IDs of the former cluster. The response has only their archived or restored data.
              */
             lost_nodes?: number[];
-            /** @description Nodes that did not respond. Their data is missing from this response, except what was read from the archive in S3. */
+            /**
+             * @description Nodes that did not respond. Their data is missing from this response, except what was read from the archive in S3.
+             *     With ClickHouse, this also lists nodes whose spool is not yet delivered.
+             */
             missing_nodes: number[];
             /** @description Present and `true` if some metrics are omitted because a device has too many. You can request them by name. */
             truncated?: boolean;
@@ -7086,11 +7826,18 @@ export interface components {
              *     or `certificate` (with `pem`, `status`, `thing`, `policies`).
              */
             items: unknown[];
+            /**
+             * @description Set by `umbel import aws`: `source`, `dry_run` and `overwrite`. Each item then has a `key` and an `action`, and is merged
+             *     with its earlier copy. Catalog resources also need the permissions of their kind.
+             */
+            run?: unknown;
         };
         /** @description The result of a batch. */
         ImportResult: {
             /** @description For each item, `null` if it is stored, or the reason why it is not. */
             errors: (string | null)[];
+            /** @description For each item of a request with `run`: its problems, warnings and merged fields. */
+            reports?: unknown[] | null;
         };
         /** @description The inventory that a device reports in its shadow `registration`. */
         Inventory: {
@@ -7138,7 +7885,9 @@ export interface components {
             /** @description The time of receipt. */
             at: components["schemas"]["Moment"];
             /** @description The body of the heartbeat. Numbers keep their full precision. */
-            said: Record<string, unknown>;
+            said: {
+                [key: string]: unknown;
+            };
         };
         /** @description The latest value of a metric. */
         LatestValue: {
@@ -7370,10 +8119,7 @@ export interface components {
         };
         /** @description A command to one device. */
         NewCommand: {
-            /**
-             * @description Maximum time for the device to start.
-             * @default 1h
-             */
+            /** @description Maximum time for the device to start. */
             expires?: string | null;
             /** @description The execution ID and idempotency key. Umbel does not resend the same command with the same ID. */
             id?: string | null;
@@ -7389,10 +8135,7 @@ export interface components {
             payload?: unknown;
             /** @description Whether to send the command only after the device's earlier commands have finished. */
             serial?: boolean;
-            /**
-             * @description Maximum time for the device to finish after it starts.
-             * @default 1h
-             */
+            /** @description Maximum time for the device to finish after it starts. */
             timeout?: string | null;
         };
         /** @description An event or a part of one. Fields that are already stored for the event do not change. */
@@ -7410,7 +8153,9 @@ export interface components {
              */
             confidence?: number | null;
             /** @description Additional data, up to 8 KiB. */
-            data?: Record<string, unknown> | null;
+            data?: {
+                [key: string]: unknown;
+            } | null;
             /** @description When the event ended. */
             ended_at?: string | null;
             /**
@@ -7464,7 +8209,6 @@ export interface components {
         NewTrace: {
             /**
              * @description The duration of the trace, at most one hour.
-             * @default 5m
              * @example 5m
              */
             duration?: string | null;
@@ -7724,6 +8468,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["PolicySpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        PolicyDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["PolicySpecPatch"];
+        };
         /** @description A resource. */
         PolicyResource: {
             /** @description When the resource was last changed. */
@@ -7773,7 +8526,7 @@ export interface components {
         /** @description MQTT permissions, as a policy document in the AWS format. */
         PolicySpec: {
             /** @description An optional identifier. It has no effect. */
-            Id?: string;
+            Id?: unknown;
             /** @description One statement or a list of them. */
             Statement: unknown;
             /**
@@ -7781,6 +8534,20 @@ export interface components {
              * @example 2012-10-17
              */
             Version: string;
+        };
+        /** @description MQTT permissions, as a policy document in the AWS format. */
+        PolicySpecPatch: {
+            /** @description An optional identifier. It has no effect. */
+            Id?: unknown;
+            /** @description One statement or a list of them. */
+            Statement?: unknown;
+            /**
+             * @description The version of the policy language.
+             * @example 2012-10-17
+             */
+            Version?: string;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description RFC 9457 problem details, `application/problem+json`. */
         Problem: {
@@ -7813,14 +8580,27 @@ export interface components {
              *       "{device}"
              *     ]
              */
-            client_ids?: string[];
-            /**
-             * @description Whether to accept other client IDs as additional clients. They do not affect the device's presence or session.
-             * @default false
-             */
+            client_ids?: unknown;
+            /** @description Whether to accept other client IDs as additional clients. They do not affect the device's presence or session. */
             other_clients?: boolean;
             /** @description The common names of certificates that all devices share. The client ID then identifies the device. */
-            shared?: string[];
+            shared?: unknown;
+        };
+        /** @description How devices authenticate. Without `shared`, each device has its own certificate, with the device ID as the common name. */
+        ProfileCertificatePatch: {
+            /**
+             * @description The client IDs of the device itself.
+             * @example [
+             *       "{device}"
+             *     ]
+             */
+            client_ids?: unknown;
+            /** @description Whether to accept other client IDs as additional clients. They do not affect the device's presence or session. */
+            other_clients?: boolean | null;
+            /** @description The common names of certificates that all devices share. The client ID then identifies the device. */
+            shared?: unknown;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A command of a profile. */
         ProfileCommand: {
@@ -7848,26 +8628,52 @@ export interface components {
             /**
              * Format: int32
              * @description The quality of service.
-             * @default 1
              */
             qos?: number;
-            /**
-             * @description Whether to queue the command while the device is offline.
-             * @default false
-             */
+            /** @description Whether to queue the command while the device is offline. */
             queue?: boolean;
             /** @description A template for a plain-text payload. */
             text?: string;
-            /**
-             * @description The timeout for delivering the command and receiving its response.
-             * @default 30s
-             */
+            /** @description The timeout for delivering the command and receiving its response. */
             timeout?: string;
             /**
              * @description A template for the topic.
              * @example plugs/{device}/set
              */
             topic: string;
+        };
+        /** @description A command of a profile. Without `payload` or `text`, its payload is empty. */
+        ProfileCommandSpecPatch: {
+            /** @description A template for the expected response. The command succeeds when the `answers` of a message yield the same value. */
+            answer?: string | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description Stores the parameters in `desired` of the classic shadow: `true`, or the field to store them under. */
+            desired?: unknown;
+            /** @description The parameters by name, each with `type`, `values`, `aliases`, `min`, `max`, `default`, `optional` or `needed_if`. */
+            parameters?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description A template for a JSON payload. */
+            payload?: unknown;
+            /**
+             * Format: int32
+             * @description The quality of service.
+             */
+            qos?: number | null;
+            /** @description Whether to queue the command while the device is offline. */
+            queue?: boolean | null;
+            /** @description A template for a plain-text payload. */
+            text?: string | null;
+            /** @description The timeout for delivering the command and receiving its response. */
+            timeout?: string | null;
+            /**
+             * @description A template for the topic.
+             * @example plugs/{device}/set
+             */
+            topic?: string;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ProfileDefinition: {
@@ -7878,27 +8684,39 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["ProfileSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        ProfileDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["ProfileSpecPatch"];
+        };
         /** @description A rule that decodes one kind of message. */
         ProfileMessage: {
             /** @description Templates whose values are matched against the `answer` of a pending command. */
-            answers?: string[];
+            answers?: unknown;
+            /** @description How to use the base name of a `SenML` pack: `keep` or `drop`. */
+            base_name?: string;
             /** @description A free-text description. */
             description?: string;
             /** @description A template for the device name, if the topic does not contain it. Default: the publishing client. */
             device?: string;
+            /** @description A JSON pointer to the device name, instead of `device`. */
+            device_pointer?: string;
             /** @description Templates for `id`, `unique`, `kind`, `confidence` and `data` of an event, and its `phase`: `start` or `stop`. */
             event?: {
                 [key: string]: unknown;
             };
             /** @description A template that yields a value if the answered command failed. */
             failure?: string;
-            /**
-             * @description The payload format: `json`, `text` for any payload, or a stream format.
-             * @default json
-             */
+            /** @description The payload format: `json`, `text` for any payload, or a stream format. */
             format?: string;
             /** @description A JSON pointer to the frame, as in a stream. */
             frame_pointer?: string;
+            /** @description Whether the profile ignores the matching messages. */
+            ignore?: boolean;
             /** @description A template for the prefix of metric names. */
             metric_prefix?: string;
             /** @description The values to extract as metrics, as in a stream. */
@@ -7911,7 +8729,7 @@ export interface components {
             /** @description A template for the reported state of the shadow `registration`, such as `firmware_version` and `network`. */
             registration?: unknown;
             /** @description Commands whose desired state is resent, once per connection. */
-            restore?: string[];
+            restore?: unknown;
             /** @description A template for the reported state of the classic shadow. */
             shadow?: unknown;
             /**
@@ -7919,13 +8737,17 @@ export interface components {
              * @example {/timestamp}
              */
             time?: string;
+            /** @description A JSON pointer to the timestamp, instead of `time`. It also applies to each item of a batch. */
+            time_pointer?: string;
+            /** @description The time zone of this rule. Default: the profile's `time_zone`. */
+            time_zone?: string;
             /**
              * @description Topic filters with named parts.
              * @example [
              *       "plugs/{device}/state"
              *     ]
              */
-            topics: string[];
+            topics: unknown;
             /** @description A condition. The rule matches only if the template `value` yields a value that is listed in `is`. */
             when?: {
                 [key: string]: unknown;
@@ -7933,11 +8755,10 @@ export interface components {
         };
         /** @description The mapping from a name in a topic or client ID to the device ID in the registry. */
         ProfileNaming: {
-            /**
-             * @description `keep`, `upper` or `lower`.
-             * @default keep
-             */
+            /** @description `keep`, `upper` or `lower`. */
             case?: string;
+            /** @description Whether to accept any name. The ID has `:XX` for each byte other than an ASCII letter, a digit, `_` or `-`. */
+            escape?: boolean;
             /**
              * Format: int32
              * @description Number of hexadecimal digits in the name.
@@ -7951,12 +8772,64 @@ export interface components {
             /** @description The separator that is allowed between pairs of digits: `:` or `-`. */
             separator?: string;
         };
+        /** @description The mapping from a name in a topic or client ID to the device ID in the registry. */
+        ProfileNamingPatch: {
+            /** @description `keep`, `upper` or `lower`. */
+            case?: string | null;
+            /** @description Whether to accept any name. The ID has `:XX` for each byte other than an ASCII letter, a digit, `_` or `-`. */
+            escape?: boolean | null;
+            /**
+             * Format: int32
+             * @description Number of hexadecimal digits in the name.
+             */
+            hex_digits?: number | null;
+            /**
+             * @description The prefix added to the name in the registry and in the certificate.
+             * @example plug-
+             */
+            prefix?: string | null;
+            /** @description The separator that is allowed between pairs of digits: `:` or `-`. */
+            separator?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
         /** @description The permitted topic filters. `{device}` stands for the device's own name. */
         ProfilePolicy: {
             /** @description The topics that the device can publish to. */
-            publish?: string[];
+            publish?: unknown;
             /** @description The topics that the device can receive messages from. */
-            subscribe?: string[];
+            subscribe?: unknown;
+        };
+        /** @description The permitted topic filters. `{device}` stands for the device's own name. */
+        ProfilePolicyPatch: {
+            /** @description The topics that the device can publish to. */
+            publish?: unknown;
+            /** @description The topics that the device can receive messages from. */
+            subscribe?: unknown;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
+        /** @description A client that publishes for devices without their own connection. */
+        ProfileRelay: {
+            /** @description Whether the client stays connected. Devices with a `heartbeat` then go offline when it disconnects. */
+            persistent?: boolean;
+            /**
+             * @description The name of the device that represents the client. Devices behind another broker are offline while it is offline.
+             * @example bridge
+             */
+            status_device?: string;
+        };
+        /** @description A client that publishes for devices without their own connection. */
+        ProfileRelayPatch: {
+            /** @description Whether the client stays connected. Devices with a `heartbeat` then go offline when it disconnects. */
+            persistent?: boolean | null;
+            /**
+             * @description The name of the device that represents the client. Devices behind another broker are offline while it is offline.
+             * @example bridge
+             */
+            status_device?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A resource. */
         ProfileResource: {
@@ -8035,19 +8908,76 @@ export interface components {
              * @example 30s
              */
             heartbeat?: string;
-            /**
-             * @description Whether to store the devices' metrics in history.
-             * @default true
-             */
+            /** @description Whether to store the devices' metrics in history. */
             history?: boolean;
             /** @description The rules that decode messages. The first matching rule applies. */
             messages?: components["schemas"]["ProfileMessage"][];
             /** @description The topics that the devices can use. */
             policy?: components["schemas"]["ProfilePolicy"];
+            /** @description The client that publishes for the devices. */
+            relay?: components["schemas"]["ProfileRelay"];
             /** @description Sinks that receive the devices' messages, in addition to the sinks that list the stream `profile:NAME`. */
             sinks?: string[];
+            /** @description The IANA time zone of timestamps without an offset. Default: UTC. */
+            time_zone?: string;
             /** @description The type assigned to the profile's devices. Default: the profile name. */
             type?: string;
+            /** @description The units that charts show, by metric name. */
+            units?: {
+                [key: string]: string;
+            };
+        };
+        /**
+         * @description An adapter for third-party devices with fixed topics and payloads.
+         *
+         *     In templates, `{/a/b}` is a field of the payload, and `{name}` is a part of the topic or a parameter.
+         */
+        ProfileSpecPatch: {
+            /** @description Aliases for the values of topic parts: by part name, a map from each alias to its canonical value. */
+            aliases?: {
+                [key: string]: {
+                    [key: string]: string | null;
+                } | null;
+            } | null;
+            /** @description The certificates and client IDs that identify the devices. */
+            certificate?: null | components["schemas"]["ProfileCertificatePatch"];
+            /** @description The commands that the devices support, by name. */
+            commands?: {
+                [key: string]: null | components["schemas"]["ProfileCommandSpecPatch"];
+            } | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description The format of device names. */
+            device?: null | components["schemas"]["ProfileNamingPatch"];
+            /** @description A template for the fields that every JSON command payload contains. */
+            envelope?: {
+                [key: string]: unknown;
+            } | null;
+            /**
+             * @description The expected interval between messages. A device without its own connection is offline after three intervals.
+             * @example 30s
+             */
+            heartbeat?: string | null;
+            /** @description Whether to store the devices' metrics in history. */
+            history?: boolean | null;
+            /** @description The rules that decode messages. The first matching rule applies. */
+            messages?: components["schemas"]["ProfileMessage"][] | null;
+            /** @description The topics that the devices can use. */
+            policy?: null | components["schemas"]["ProfilePolicyPatch"];
+            /** @description The client that publishes for the devices. */
+            relay?: null | components["schemas"]["ProfileRelayPatch"];
+            /** @description Sinks that receive the devices' messages, in addition to the sinks that list the stream `profile:NAME`. */
+            sinks?: string[] | null;
+            /** @description The IANA time zone of timestamps without an offset. Default: UTC. */
+            time_zone?: string | null;
+            /** @description The type assigned to the profile's devices. Default: the profile name. */
+            type?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description The units that charts show, by metric name. */
+            units?: {
+                [key: string]: string | null;
+            } | null;
         };
         /** @description A test message. */
         ProfileTrial: {
@@ -8096,7 +9026,9 @@ export interface components {
             /** @description The certificates that the device connects with. */
             certificate: components["schemas"]["DeviceCertificateBundle"];
             /** @description The desired configuration, as `GET /api/v1/devices/{id}/config` returns it. */
-            config: Record<string, unknown>;
+            config: {
+                [key: string]: unknown;
+            };
             /** @description The device ID. */
             device_id: string;
             /** @description Always `provisioned`. */
@@ -8215,6 +9147,24 @@ export interface components {
             };
             type?: string | null;
         };
+        /** @description The writable fields of a device. PATCH merges them (RFC 7396: `null` removes a field). PUT removes omitted fields. */
+        RegistrationPatch: {
+            attributes?: {
+                [key: string]: string | null;
+            } | null;
+            groups?: string[] | null;
+            location?: null | components["schemas"]["DeviceLocationPatch"];
+            /** @description Whether the device is in maintenance. */
+            maintenance?: boolean | null;
+            region?: string | null;
+            site?: string | null;
+            tags?: {
+                [key: string]: string | null;
+            } | null;
+            type?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
         /** @description A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`. */
         RegistrationRequest: {
             /** @description A CSR (PKCS #10, PEM). Without a CSR, Umbel issues the certificate for the key of the client certificate. */
@@ -8270,6 +9220,7 @@ export interface components {
              * @description The shard number.
              */
             id: number;
+            last_change_at?: null | components["schemas"]["Moment"];
             /** @description The data that may be lost. */
             loss: components["schemas"]["RepairLoss"];
             /**
@@ -8316,6 +9267,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["RoleSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        RoleDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["RoleSpecPatch"];
         };
         /** @description A resource. */
         RoleResource: {
@@ -8381,6 +9341,64 @@ export interface components {
              */
             rights?: components["schemas"]["Right"][];
         };
+        /** @description A set of API permissions. */
+        RoleSpecPatch: {
+            /** @description A free-text description. */
+            description?: string | null;
+            /**
+             * Device scope
+             * @description The device scope, as a query in the AWS fleet indexing syntax. Default: all devices.
+             * @example site:hq
+             */
+            devices?: string | null;
+            /** @description The policy for the MQTT clients of users with this role. */
+            policy?: string | null;
+            /**
+             * Permissions
+             * @description The permissions. Everything else is denied.
+             */
+            rights?: components["schemas"]["Right"][] | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
+        /** @description A condition that aborts a rollout. */
+        RolloutAbortRule: {
+            /** @description `any` (default), `failed`, `rejected`, `timed_out` or `expired`. */
+            failure?: string;
+            /**
+             * Format: int64
+             * @description Required. Number of executions that must finish before the rule applies.
+             */
+            min_finished?: number;
+            /**
+             * @description Required. The percentage of failures that aborts the rollout.
+             * @example 10%
+             */
+            threshold?: string;
+        };
+        /** @description The action of a rollout. Set exactly one field. */
+        RolloutAction: {
+            /** @description Sends a command: `name`, and optionally `payload` and `serial`. */
+            command?: {
+                [key: string]: unknown;
+            };
+            /** @description Assigns a version of a configuration. */
+            configuration?: components["schemas"]["RolloutConfiguration"];
+            /** @description Applies a merge patch to each registration. */
+            edit?: {
+                [key: string]: unknown;
+            };
+            /** @description Installs an artifact. */
+            firmware?: components["schemas"]["RolloutFirmware"];
+            /** @description Sends an AWS job. */
+            job?: components["schemas"]["RolloutJob"];
+            /** @description Requests a certificate renewal. The value is `{}`. */
+            renew_certificate?: {
+                [key: string]: unknown;
+            };
+            /** @description Updates a shadow. */
+            shadow?: components["schemas"]["RolloutShadow"];
+        };
         /** @description An artifact as it was when the rollout was saved. */
         RolloutArtifact: {
             /** @description The name of the artifact. */
@@ -8388,6 +9406,13 @@ export interface components {
             /** @description The SHA-256 of the file, in hexadecimal. */
             sha256: string;
             /** @description The firmware version. */
+            version: string;
+        };
+        /** @description A version of a configuration. */
+        RolloutConfiguration: {
+            /** @description The configuration. */
+            name: string;
+            /** @description The version. */
             version: string;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
@@ -8398,6 +9423,78 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["RolloutSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        RolloutDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["RolloutSpecPatch"];
+        };
+        /** @description A firmware update. */
+        RolloutFirmware: {
+            /** @description The artifact. */
+            artifact: string;
+            /** @description The path of the code-signing certificate on the device. */
+            certificate_file?: string;
+            /** @description A part with its own version, such as `modem`. That version is not stored in the registry. */
+            component?: string;
+            /** @description Maximum time for a device to report the new version. */
+            confirm_within?: string;
+            /** @description The address of the HTTPS API, for download URLs. */
+            download_origin?: string;
+            /** @description Whether to skip the version checks. */
+            force?: boolean;
+            /** @description Whether to replace the pending updates of older rollouts. */
+            supersede?: boolean;
+            /** @description Whether the job status alone confirms the update. */
+            trust_status?: boolean;
+            /** @description How long a download URL is valid. */
+            url_lifetime?: string;
+        };
+        /** @description The conditions for starting a stage. */
+        RolloutGate: {
+            /** @description Alert rules that must not be firing. */
+            alerts?: string[];
+            /** @description Whether a user must approve the stage. */
+            approval?: boolean;
+            /**
+             * @description Maximum percentage of failed executions.
+             * @example 5%
+             */
+            max_failed?: string;
+            /**
+             * @description Minimum percentage of successful executions.
+             * @example 90%
+             */
+            min_succeeded?: string;
+            /** @description The earliest start (RFC 3339). */
+            not_before?: string;
+            /** @description A limit on offline devices. */
+            offline?: components["schemas"]["RolloutOfflineLimit"];
+            /** @description The waiting time before the stage. */
+            wait?: string;
+            /** @description The URL of an external check. */
+            webhook?: string;
+        };
+        /** @description An AWS job. */
+        RolloutJob: {
+            /** @description The job document, as an object or a string. */
+            document: unknown;
+            /** @description The namespace of the job topics. */
+            namespace?: string;
+        };
+        /** @description A limit on offline devices. */
+        RolloutOfflineLimit: {
+            /**
+             * @description Maximum percentage of offline devices.
+             * @example 5%
+             */
+            max: string;
+            /** @description The devices to count. */
+            query: string;
         };
         /** @description Options for an action on a rollout. */
         RolloutOrder: {
@@ -8454,20 +9551,63 @@ export interface components {
             /** @description The current revision and up to 10 older ones, newest first. */
             items: components["schemas"]["RolloutResource"][];
         };
-        /** @description One action applied to many devices in stages. The manual describes the fields of each part. */
+        /** @description The times at which a rollout runs. */
+        RolloutSchedule: {
+            /** @description `stop` (default), `cancel` or `force_cancel`. */
+            at_end?: string;
+            /** @description The end time (RFC 3339). */
+            end?: string;
+            /** @description The start time (RFC 3339). */
+            start?: string;
+            /** @description The IANA time zone of the windows. Default: UTC. */
+            time_zone?: string;
+            /** @description The maintenance windows. */
+            windows?: components["schemas"]["RolloutWindow"][];
+        };
+        /** @description The times at which a rollout runs. */
+        RolloutSchedulePatch: {
+            /** @description `stop` (default), `cancel` or `force_cancel`. */
+            at_end?: string | null;
+            /** @description The end time (RFC 3339). */
+            end?: string | null;
+            /** @description The start time (RFC 3339). */
+            start?: string | null;
+            /** @description The IANA time zone of the windows. Default: UTC. */
+            time_zone?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description The maintenance windows. */
+            windows?: components["schemas"]["RolloutWindow"][] | null;
+        };
+        /** @description An update of a shadow. */
+        RolloutShadow: {
+            /** @description A merge patch for the desired state. */
+            desired: {
+                [key: string]: unknown;
+            };
+            /** @description The shadow name. Default: the classic shadow. */
+            name?: string;
+        };
+        /** @description One action applied to many devices in stages. */
         RolloutSpec: {
-            /** @description Abort rules, each with `threshold`, `min_finished` and `failure`. */
-            abort?: Record<string, unknown>[];
-            /** @description The action: one of `configuration`, `job`, `firmware`, `command`, `shadow`, `renew_certificate` or `edit`. */
-            action: Record<string, unknown>;
+            /** @description The abort rules. */
+            abort?: components["schemas"]["RolloutAbortRule"][];
+            /**
+             * @description The action: one of `configuration`, `job`, `firmware`, `command`, `shadow`, `renew_certificate` or `edit`. A PATCH replaces it as a whole.
+             * @example {
+             *       "command": {
+             *         "name": "reboot"
+             *       }
+             *     }
+             */
+            action: components["schemas"]["RolloutAction"];
             /** @description Free-form data for tools. */
-            annotations?: Record<string, unknown>;
+            annotations?: {
+                [key: string]: unknown;
+            };
             /** @description A free-text description. */
             description?: string;
-            /**
-             * @description Whether the rollout waits for a manual start.
-             * @default false
-             */
+            /** @description Whether the rollout waits for a manual start. */
             draft?: boolean;
             /**
              * @description Maximum time for a device to start.
@@ -8478,10 +9618,10 @@ export interface components {
             rate?: unknown;
             /** @description Number of retries of a job or command: one number, or one each for `failed` and `timed_out`. */
             retries?: unknown;
-            /** @description The schedule: `start`, `end`, `at_end`, `windows` and `time_zone`. */
-            schedule?: Record<string, unknown>;
+            /** @description The times at which the rollout runs. */
+            schedule?: components["schemas"]["RolloutSchedule"];
             /**
-             * @description The stages. Each has a `size`, and a `gate` that is checked before it starts.
+             * @description The stages. The last one has the size `100%`.
              * @example [
              *       {
              *         "size": 10
@@ -8491,14 +9631,85 @@ export interface components {
              *       }
              *     ]
              */
-            stages?: Record<string, unknown>[];
-            /** @description The target devices: `query`, `groups` or `devices`. `continuous` also includes devices that match later. */
-            targets: Record<string, unknown>;
+            stages?: components["schemas"]["RolloutStage"][];
+            /**
+             * @description The target devices. Requires `query`, `groups` or `devices`.
+             * @example {
+             *       "query": "type:camera"
+             *     }
+             */
+            targets: components["schemas"]["RolloutTargets"];
             /**
              * @description Maximum time for a device to finish after it starts.
              * @example 10m
              */
             timeout?: string;
+        };
+        /** @description One action applied to many devices in stages. */
+        RolloutSpecPatch: {
+            /** @description The abort rules. */
+            abort?: components["schemas"]["RolloutAbortRule"][] | null;
+            /**
+             * @description The action: one of `configuration`, `job`, `firmware`, `command`, `shadow`, `renew_certificate` or `edit`. A PATCH replaces it as a whole.
+             * @example {
+             *       "command": {
+             *         "name": "reboot"
+             *       }
+             *     }
+             */
+            action?: components["schemas"]["RolloutAction"];
+            /** @description Free-form data for tools. */
+            annotations?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description Whether the rollout waits for a manual start. */
+            draft?: boolean | null;
+            /**
+             * @description Maximum time for a device to start.
+             * @example 1d
+             */
+            expires?: string | null;
+            /** @description The rate limit, such as `{"per_minute": 6000}`, optionally with `exponential`. Or `unlimited`. */
+            rate?: unknown;
+            /** @description Number of retries of a job or command: one number, or one each for `failed` and `timed_out`. */
+            retries?: unknown;
+            /** @description The times at which the rollout runs. */
+            schedule?: null | components["schemas"]["RolloutSchedulePatch"];
+            /**
+             * @description The stages. The last one has the size `100%`.
+             * @example [
+             *       {
+             *         "size": 10
+             *       },
+             *       {
+             *         "size": "100%"
+             *       }
+             *     ]
+             */
+            stages?: components["schemas"]["RolloutStage"][] | null;
+            /**
+             * @description The target devices. Requires `query`, `groups` or `devices`.
+             * @example {
+             *       "query": "type:camera"
+             *     }
+             */
+            targets?: components["schemas"]["RolloutTargetsPatch"];
+            /**
+             * @description Maximum time for a device to finish after it starts.
+             * @example 10m
+             */
+            timeout?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
+        /** @description A stage of a rollout. */
+        RolloutStage: {
+            /** @description The conditions for starting the stage. */
+            gate?: components["schemas"]["RolloutGate"];
+            /** @description Required. Number or percentage of devices, including earlier stages. */
+            size?: unknown;
         };
         /** @description The progress of a rollout. */
         RolloutStatus: {
@@ -8540,6 +9751,30 @@ export interface components {
             /** @description Unfinished rollouts first, then sorted by last change, newest first. */
             items: components["schemas"]["RolloutStatus"][];
         };
+        /** @description The devices of a rollout: the union of `query`, `groups` and `devices`. */
+        RolloutTargets: {
+            /** @description Whether to include devices that match later. */
+            continuous?: boolean;
+            /** @description Device IDs. */
+            devices?: string[];
+            /** @description Group names. */
+            groups?: string[];
+            /** @description A device query. `*` selects all devices. */
+            query?: string;
+        };
+        /** @description The devices of a rollout: the union of `query`, `groups` and `devices`. */
+        RolloutTargetsPatch: {
+            /** @description Whether to include devices that match later. */
+            continuous?: boolean | null;
+            /** @description Device IDs. */
+            devices?: string[] | null;
+            /** @description Group names. */
+            groups?: string[] | null;
+            /** @description A device query. `*` selects all devices. */
+            query?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
         /** @description A change of state or stage. */
         RolloutTransition: {
             /** @description The timestamp. */
@@ -8552,6 +9787,18 @@ export interface components {
             stage: number;
             /** @description The state after the change. */
             state: string;
+        };
+        /** @description A recurring maintenance window. */
+        RolloutWindow: {
+            /** @description `mon` to `sun`. Default: every day. */
+            days?: string[];
+            /** @description The length of the window. */
+            duration: string;
+            /**
+             * @description The time of day.
+             * @example 22:30
+             */
+            start: string;
         };
         /** @description The import counts of one table. */
         RowCounts: {
@@ -8574,12 +9821,21 @@ export interface components {
         /** @description A destination for the results of a rule. */
         RuleAction: {
             /** @description The action as the AWS API received it. It has no effect. */
-            aws?: Record<string, unknown>;
+            aws?: {
+                [key: string]: unknown;
+            };
+            /** @description Encode the result as Base64. */
+            base64?: boolean;
             /**
              * Format: int32
              * @description The quality of service. Default: 0.
              */
             qos?: number;
+            /**
+             * Function or queue
+             * @description For a `lambda` sink: the name or ARN of the function. For an `sqs` sink: the URL of the queue.
+             */
+            resource?: string;
             /** @description The name of the sink. */
             sink?: string;
             /** @description The topic, with `${expression}` placeholders. For a sink, the default is the topic of the message. */
@@ -8590,6 +9846,36 @@ export interface components {
              */
             type: string;
         };
+        /** @description A destination for the results of a rule. */
+        RuleActionPatch: {
+            /** @description The action as the AWS API received it. It has no effect. */
+            aws?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description Encode the result as Base64. */
+            base64?: boolean | null;
+            /**
+             * Format: int32
+             * @description The quality of service. Default: 0.
+             */
+            qos?: number | null;
+            /**
+             * Function or queue
+             * @description For a `lambda` sink: the name or ARN of the function. For an `sqs` sink: the URL of the queue.
+             */
+            resource?: string | null;
+            /** @description The name of the sink. */
+            sink?: string | null;
+            /** @description The topic, with `${expression}` placeholders. For a sink, the default is the topic of the message. */
+            topic?: string | null;
+            /**
+             * @description `republish` or `sink`.
+             * @example republish
+             */
+            type?: string;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         RuleDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -8598,6 +9884,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["RuleSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        RuleDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["RuleSpecPatch"];
         };
         /** @description The reason why a rule has incomplete data. */
         RuleProblem: {
@@ -8664,12 +9959,37 @@ export interface components {
             disabled?: boolean;
             /** @description Receives a description of each failure. */
             error_action?: components["schemas"]["RuleAction"];
+            /** @description Put the fields of a selected object without an alias at the top level of the result. */
+            merge_objects?: boolean;
             /**
              * SQL
              * @description The statement, in the SQL of AWS (version 2016-03-23).
              * @example SELECT topic(2) AS device, temperature FROM 'plant/+/climate' WHERE temperature > 30
              */
             sql: string;
+        };
+        /** @description A SQL statement that filters and reshapes messages, and the actions for its results. */
+        RuleSpecPatch: {
+            /** @description Each action receives the result. */
+            actions?: components["schemas"]["RuleAction"][] | null;
+            /** @description Let the payload choose any device, even one that its publisher has no permission for. */
+            any_device?: boolean | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description Do not run the rule. */
+            disabled?: boolean | null;
+            /** @description Receives a description of each failure. */
+            error_action?: null | components["schemas"]["RuleActionPatch"];
+            /** @description Put the fields of a selected object without an alias at the top level of the result. */
+            merge_objects?: boolean | null;
+            /**
+             * SQL
+             * @description The statement, in the SQL of AWS (version 2016-03-23).
+             * @example SELECT topic(2) AS device, temperature FROM 'plant/+/climate' WHERE temperature > 30
+             */
+            sql?: string;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description The counters of a rule, since the start of each node. */
         RuleStatus: {
@@ -8756,6 +10076,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["SettingSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        SettingDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["SettingSpecPatch"];
+        };
         /** @description A resource. */
         SettingResource: {
             /** @description When the resource was last changed. */
@@ -8807,61 +10136,69 @@ export interface components {
          *     fields: while it exists, devices get no rollout, job or command that is older than it.
          */
         SettingSpec: {
-            /**
-             * @description Publish events about jobs.
-             * @default false
-             */
+            /** @description Publish events about jobs. */
             job?: boolean;
-            /**
-             * @description Publish events about job executions.
-             * @default false
-             */
+            /** @description Publish events about job executions. */
             job_execution?: boolean;
-            /**
-             * @description Publish events about devices.
-             * @default false
-             */
+            /** @description Publish events about devices. */
             thing?: boolean;
-            /**
-             * @description Publish events about groups.
-             * @default false
-             */
+            /** @description Publish events about groups. */
             thing_group?: boolean;
-            /**
-             * @description Publish an event when a group gains or loses a parent.
-             * @default false
-             */
+            /** @description Publish an event when a group gains or loses a parent. */
             thing_group_hierarchy?: boolean;
-            /**
-             * @description Publish an event when a device joins or leaves a group.
-             * @default false
-             */
+            /** @description Publish an event when a device joins or leaves a group. */
             thing_group_membership?: boolean;
-            /**
-             * @description Publish events about device types.
-             * @default false
-             */
+            /** @description Publish events about device types. */
             thing_type?: boolean;
-            /**
-             * @description Publish an event when a device gains or loses a type.
-             * @default false
-             */
+            /** @description Publish an event when a device gains or loses a type. */
             thing_type_association?: boolean;
+        };
+        /**
+         * @description The setting `events` selects the optional AWS events that Umbel publishes under `$aws/events`. The setting `hold` has no
+         *     fields: while it exists, devices get no rollout, job or command that is older than it.
+         */
+        SettingSpecPatch: {
+            /** @description Publish events about jobs. */
+            job?: boolean | null;
+            /** @description Publish events about job executions. */
+            job_execution?: boolean | null;
+            /** @description Publish events about devices. */
+            thing?: boolean | null;
+            /** @description Publish events about groups. */
+            thing_group?: boolean | null;
+            /** @description Publish an event when a group gains or loses a parent. */
+            thing_group_hierarchy?: boolean | null;
+            /** @description Publish an event when a device joins or leaves a group. */
+            thing_group_membership?: boolean | null;
+            /** @description Publish events about device types. */
+            thing_type?: boolean | null;
+            /** @description Publish an event when a device gains or loses a type. */
+            thing_type_association?: boolean | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A shadow document. */
         Shadow: {
             /** @description The fields of `desired` that differ from `reported`. */
-            delta: Record<string, unknown>;
+            delta: {
+                [key: string]: unknown;
+            };
             /** @description The desired state. */
-            desired: Record<string, unknown>;
+            desired: {
+                [key: string]: unknown;
+            };
             /** @description The device ID. */
             device: string;
             /** @description When each leaf of `desired` and `reported` was set, in Unix seconds as in AWS. */
-            metadata: Record<string, unknown>;
+            metadata: {
+                [key: string]: unknown;
+            };
             /** @description The shadow name, or `$classic` for the classic shadow. */
             name: string;
             /** @description The state that the device reported. */
-            reported: Record<string, unknown>;
+            reported: {
+                [key: string]: unknown;
+            };
             /**
              * Format: int64
              * @description The version. It increases with each change and serves as the `ETag`.
@@ -8871,7 +10208,9 @@ export interface components {
         /** @description The rules that apply to a shadow. */
         ShadowContract: {
             /** @description The JSON Schema of `desired`. */
-            desired?: Record<string, unknown> | null;
+            desired?: {
+                [key: string]: unknown;
+            } | null;
             /** @description Whether MQTT messages include `metadata`. */
             metadata: boolean;
             /** @description The clients that may change `reported`: `any` or `device`. */
@@ -8885,22 +10224,30 @@ export interface components {
         /** @description The rules for one shadow of the devices of a type. */
         ShadowContractSpec: {
             /** @description A JSON Schema for `desired`, with the same keywords as the schema of a configuration. */
-            desired?: Record<string, unknown>;
-            /**
-             * @description Whether MQTT messages include `metadata`.
-             * @default true
-             */
+            desired?: {
+                [key: string]: unknown;
+            };
+            /** @description Whether MQTT messages include `metadata`. */
             metadata?: boolean;
-            /**
-             * @description The clients that may change `reported`: `any` or `device`.
-             * @default any
-             */
+            /** @description The clients that may change `reported`: `any` or `device`. */
             reported_by?: string;
-            /**
-             * @description `enforce` rejects an update that violates the schema. `warn` accepts it with a warning.
-             * @default enforce
-             */
+            /** @description `enforce` rejects an update that violates the schema. `warn` accepts it with a warning. */
             validation?: string;
+        };
+        /** @description The rules for one shadow of the devices of a type. */
+        ShadowContractSpecPatch: {
+            /** @description A JSON Schema for `desired`, with the same keywords as the schema of a configuration. */
+            desired?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description Whether MQTT messages include `metadata`. */
+            metadata?: boolean | null;
+            /** @description The clients that may change `reported`: `any` or `device`. */
+            reported_by?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description `enforce` rejects an update that violates the schema. `warn` accepts it with a warning. */
+            validation?: string | null;
         };
         /** @description A changed field. */
         ShadowFieldChange: {
@@ -8942,20 +10289,30 @@ export interface components {
          */
         ShadowSections: {
             /** @description The desired state. */
-            desired?: Record<string, unknown> | null;
+            desired?: {
+                [key: string]: unknown;
+            } | null;
             /** @description The state that the device reported. */
-            reported?: Record<string, unknown> | null;
+            reported?: {
+                [key: string]: unknown;
+            } | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A desired state, and the change that led to it. */
         ShadowVersion: {
             at?: null | components["schemas"]["Moment"];
             author?: null | components["schemas"]["ChangeAuthor"];
+            /** @description Whether the previous state is hidden, because it may belong to another customer or device. `changes` then has only the new values. */
+            before_hidden?: boolean | null;
             /** @description The differences from the previous state. */
             changes: components["schemas"]["ShadowFieldChange"][];
             /** @description Whether the change deleted the shadow. */
             deleted: boolean;
             /** @description The whole desired state. */
-            desired: Record<string, unknown>;
+            desired: {
+                [key: string]: unknown;
+            };
             followed_at?: null | components["schemas"]["Moment"];
             /**
              * Format: int64
@@ -8978,7 +10335,7 @@ export interface components {
              * @description The number of older changes that are no longer stored, or are outside the caller's scope.
              */
             dropped: number;
-            /** @description The states, newest first. The state before the oldest change comes last, without a time and an author, unless it is empty. */
+            /** @description The states, newest first. The state before the oldest change comes last, without a time and an author, unless it is hidden or the initial empty state. */
             items: components["schemas"]["ShadowVersion"][];
         };
         /** @description A field that violates the schema of the device type. */
@@ -9058,6 +10415,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["SilenceSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        SilenceDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["SilenceSpecPatch"];
+        };
         /** @description A resource. */
         SilenceResource: {
             /** @description When the resource was last changed. */
@@ -9132,6 +10498,36 @@ export interface components {
              */
             starts_at?: string;
         };
+        /** @description A period in which notifications are suppressed, or in which some devices are in maintenance. */
+        SilenceSpecPatch: {
+            /** @description A comment that gives the reason. */
+            comment?: string | null;
+            /** @description A device query. If set, rules do not count the matching devices, and no alert is silenced. */
+            devices?: string | null;
+            /**
+             * Format: date-time
+             * @description When the silence ends. Umbel deletes it one week later.
+             * @example 2027-01-31T12:00:00Z
+             */
+            ends_at?: string;
+            /**
+             * @description The alert group to silence. Default: all groups.
+             * @example eu-north
+             */
+            group?: string | null;
+            /**
+             * @description The rule to silence. Default: all rules.
+             * @example region-offline
+             */
+            rule?: string | null;
+            /**
+             * Format: date-time
+             * @description When the silence starts. Default: immediately.
+             */
+            starts_at?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+        };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         SinkDefinition: {
             /** @description The resource kind. If given, it must match the path. */
@@ -9140,6 +10536,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["SinkSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        SinkDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["SinkSpecPatch"];
         };
         /** @description An error of a sink. */
         SinkError: {
@@ -9158,6 +10563,19 @@ export interface components {
             devices?: {
                 [key: string]: number;
             };
+        };
+        /** @description The numeric IDs for the F2 controller pipeline. A name that is an integer needs no entry. */
+        SinkIdsPatch: {
+            /** @description IDs by metric, or by `stream/metric`. */
+            datapoints?: {
+                [key: string]: number | null;
+            } | null;
+            /** @description IDs by device, or by `device/connector/component`. */
+            devices?: {
+                [key: string]: number | null;
+            } | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A resource. */
         SinkResource: {
@@ -9208,9 +10626,13 @@ export interface components {
         /** @description An external destination for reports and messages. If the description of a field names sink types, it applies only to those. */
         SinkSpec: {
             /**
+             * Access key ID
+             * @description For `lambda` and `sqs`: the ID of the AWS access key.
+             */
+            access_key_id?: string;
+            /**
              * Format: int32
-             * @description For `webhook`: the number of attempts for a record that the server fails on, before it becomes a dead letter.
-             * @default 10
+             * @description For `webhook`, `lambda` and `sqs`: the number of attempts for a record that the server fails on, before it becomes a dead letter.
              */
             attempts?: number;
             /**
@@ -9218,30 +10640,28 @@ export interface components {
              * @description For `webhook`: the value of the `Authorization` header. Stored encrypted and shown as `set`.
              */
             authorization?: string;
+            /** @description For `webhook`: another header for the value of `authorization`, such as `X-Api-Key`. */
+            authorization_header?: string;
             /**
              * @description For `kafka`: the bootstrap brokers.
              * @example [
              *       "kafka-1:9092"
              *     ]
              */
-            brokers?: string[];
+            brokers?: unknown;
             /** @description The CA certificate that verifies the server, as PEM. Default: the system's root CAs. */
             ca?: string;
             /** @description A client certificate, as PEM. */
             certificate?: string;
             /** @description For `mqtt`: the prefix of the client IDs. */
             client_id?: string;
-            /**
-             * @description For `postgres`: the age at which `TimescaleDB` compresses rows.
-             * @default 7d
-             */
+            /** @description For `postgres`: the age at which `TimescaleDB` compresses rows. */
             compress_after?: string;
+            /** @description For `kafka`: the codec: `none`, `gzip`, `snappy` or `lz4`. Default: `lz4`, or `gzip` with an F2 format. */
+            compression?: string;
             /** @description A free-text description. */
             description?: string;
-            /**
-             * @description For `kafka`: `umbel`, `cloudevents`, `f2-raw` or `f2-processed`. For `postgres`: `umbel` or `f2-processed`.
-             * @default umbel
-             */
+            /** @description For `kafka`: `umbel` (default), `cloudevents`, `plain`, `f2-raw` or `f2-processed`. For `postgres`: `umbel` (default) or `f2-processed`. For `webhook`: `plain` posts the payload without an envelope. */
             format?: string;
             /** @description For the format `f2-processed`: the numeric IDs of devices and data points. */
             ids?: components["schemas"]["SinkIds"];
@@ -9256,6 +10676,11 @@ export interface components {
              */
             key?: string;
             /**
+             * MQTT version
+             * @description For `mqtt`: the protocol version: `5` or `3.1.1`.
+             */
+            mqtt_version?: unknown;
+            /**
              * Outbound topics
              * @description For `mqtt`: the topics to forward to the remote broker.
              */
@@ -9263,7 +10688,6 @@ export interface components {
             /**
              * Format: int32
              * @description For `kafka`: the number of partitions of a new topic.
-             * @default 6
              */
             partitions?: number;
             /**
@@ -9271,68 +10695,221 @@ export interface components {
              * @description For `kafka`, `postgres` and `mqtt`: the password. Stored encrypted and shown as `set`.
              */
             password?: string;
-            /**
-             * @description Whether delivery is paused. A paused sink still fills its spool.
-             * @default false
-             */
+            /** @description Whether delivery is paused. A paused sink still fills its spool. */
             paused?: boolean;
+            /**
+             * @description For `lambda` and `sqs`: the AWS region.
+             * @example eu-central-1
+             */
+            region?: string;
             /**
              * Format: int32
              * @description For `kafka`: the replication factor of a new topic. Default: the broker's setting.
              */
             replicas?: number;
             /**
+             * Function or queue
+             * @description For `lambda`: the name or ARN of the only function. For `sqs`: the URL of the only queue. Default: each rule action names one.
+             */
+            resource?: string;
+            /**
              * @description For `postgres`: how long to keep rows. Default: forever.
              * @example 90d
              */
             retention?: string;
-            /** @description For `kafka`: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`. */
+            /** @description For `kafka`: the mechanism: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`. */
             sasl?: string;
-            /**
-             * @description For `postgres`: the schema that contains the tables.
-             * @default umbel
-             */
+            /** @description For `postgres`: the schema that contains the tables. */
             schema?: string;
             /**
              * Format: password
              * @description For `webhook`: the key that signs requests (Standard Webhooks). Stored encrypted and shown as `set`.
              */
             secret?: string;
+            /**
+             * Format: password
+             * @description For `lambda` and `sqs`: the secret of the access key. Stored encrypted and shown as `set`.
+             */
+            secret_access_key?: string;
+            /**
+             * Format: password
+             * @description For `lambda` and `sqs`: the token of temporary credentials. Stored encrypted and shown as `set`.
+             */
+            session_token?: string;
             /** @description The disk buffer that each node fills while the destination is unavailable. */
             spool?: components["schemas"]["SinkSpool"];
             /**
-             * @description For `kafka`, `postgres` and `webhook`: the streams whose reports the sink receives, or `*` for all. A stream can also name
-             *     the sink.
+             * @description For `kafka`, `postgres` and `webhook`: the streams whose reports the sink receives, or `*` for all. A stream can also name the sink.
              * @example [
              *       "telemetry"
              *     ]
              */
-            streams?: string[];
+            streams?: unknown;
             /** @description Whether to use TLS. Default: true, unless the server is on the same machine. */
             tls?: boolean;
             /** @description For `kafka`: the topic. Umbel creates it if it does not exist. */
             topic?: string;
             /** @description For `kafka` and `webhook`: topic filters for the messages to forward unchanged. */
-            topics?: string[];
-            /** @description `kafka`, `postgres`, `webhook` or `mqtt`. */
+            topics?: unknown;
+            /** @description `kafka`, `postgres`, `webhook`, `mqtt`, `lambda` or `sqs`. */
             type: string;
-            /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`. */
+            /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`. For `lambda` and `sqs`: an endpoint that replaces the one of the region. */
             url?: string;
             /** @description For `kafka`, `postgres` and `mqtt`: the user name. */
             username?: string;
         };
+        /** @description An external destination for reports and messages. If the description of a field names sink types, it applies only to those. */
+        SinkSpecPatch: {
+            /**
+             * Access key ID
+             * @description For `lambda` and `sqs`: the ID of the AWS access key.
+             */
+            access_key_id?: string | null;
+            /**
+             * Format: int32
+             * @description For `webhook`, `lambda` and `sqs`: the number of attempts for a record that the server fails on, before it becomes a dead letter.
+             */
+            attempts?: number | null;
+            /**
+             * Format: password
+             * @description For `webhook`: the value of the `Authorization` header. Stored encrypted and shown as `set`.
+             */
+            authorization?: string | null;
+            /** @description For `webhook`: another header for the value of `authorization`, such as `X-Api-Key`. */
+            authorization_header?: string | null;
+            /**
+             * @description For `kafka`: the bootstrap brokers.
+             * @example [
+             *       "kafka-1:9092"
+             *     ]
+             */
+            brokers?: unknown;
+            /** @description The CA certificate that verifies the server, as PEM. Default: the system's root CAs. */
+            ca?: string | null;
+            /** @description A client certificate, as PEM. */
+            certificate?: string | null;
+            /** @description For `mqtt`: the prefix of the client IDs. */
+            client_id?: string | null;
+            /** @description For `postgres`: the age at which `TimescaleDB` compresses rows. */
+            compress_after?: string | null;
+            /** @description For `kafka`: the codec: `none`, `gzip`, `snappy` or `lz4`. Default: `lz4`, or `gzip` with an F2 format. */
+            compression?: string | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description For `kafka`: `umbel` (default), `cloudevents`, `plain`, `f2-raw` or `f2-processed`. For `postgres`: `umbel` (default) or `f2-processed`. For `webhook`: `plain` posts the payload without an envelope. */
+            format?: string | null;
+            /** @description For the format `f2-processed`: the numeric IDs of devices and data points. */
+            ids?: null | components["schemas"]["SinkIdsPatch"];
+            /**
+             * Inbound topics
+             * @description For `mqtt`: the topics to receive from the remote broker.
+             */
+            in?: components["schemas"]["TopicMapping"][] | null;
+            /**
+             * Format: password
+             * @description The private key of the client certificate, as PEM. Stored encrypted and shown as `set`.
+             */
+            key?: string | null;
+            /**
+             * MQTT version
+             * @description For `mqtt`: the protocol version: `5` or `3.1.1`.
+             */
+            mqtt_version?: unknown;
+            /**
+             * Outbound topics
+             * @description For `mqtt`: the topics to forward to the remote broker.
+             */
+            out?: components["schemas"]["TopicMapping"][] | null;
+            /**
+             * Format: int32
+             * @description For `kafka`: the number of partitions of a new topic.
+             */
+            partitions?: number | null;
+            /**
+             * Format: password
+             * @description For `kafka`, `postgres` and `mqtt`: the password. Stored encrypted and shown as `set`.
+             */
+            password?: string | null;
+            /** @description Whether delivery is paused. A paused sink still fills its spool. */
+            paused?: boolean | null;
+            /**
+             * @description For `lambda` and `sqs`: the AWS region.
+             * @example eu-central-1
+             */
+            region?: string | null;
+            /**
+             * Format: int32
+             * @description For `kafka`: the replication factor of a new topic. Default: the broker's setting.
+             */
+            replicas?: number | null;
+            /**
+             * Function or queue
+             * @description For `lambda`: the name or ARN of the only function. For `sqs`: the URL of the only queue. Default: each rule action names one.
+             */
+            resource?: string | null;
+            /**
+             * @description For `postgres`: how long to keep rows. Default: forever.
+             * @example 90d
+             */
+            retention?: string | null;
+            /** @description For `kafka`: the mechanism: `PLAIN`, `SCRAM-SHA-256` or `SCRAM-SHA-512`. */
+            sasl?: string | null;
+            /** @description For `postgres`: the schema that contains the tables. */
+            schema?: string | null;
+            /**
+             * Format: password
+             * @description For `webhook`: the key that signs requests (Standard Webhooks). Stored encrypted and shown as `set`.
+             */
+            secret?: string | null;
+            /**
+             * Format: password
+             * @description For `lambda` and `sqs`: the secret of the access key. Stored encrypted and shown as `set`.
+             */
+            secret_access_key?: string | null;
+            /**
+             * Format: password
+             * @description For `lambda` and `sqs`: the token of temporary credentials. Stored encrypted and shown as `set`.
+             */
+            session_token?: string | null;
+            /** @description The disk buffer that each node fills while the destination is unavailable. */
+            spool?: null | components["schemas"]["SinkSpoolPatch"];
+            /**
+             * @description For `kafka`, `postgres` and `webhook`: the streams whose reports the sink receives, or `*` for all. A stream can also name the sink.
+             * @example [
+             *       "telemetry"
+             *     ]
+             */
+            streams?: unknown;
+            /** @description Whether to use TLS. Default: true, unless the server is on the same machine. */
+            tls?: boolean | null;
+            /** @description For `kafka`: the topic. Umbel creates it if it does not exist. */
+            topic?: string | null;
+            /** @description For `kafka` and `webhook`: topic filters for the messages to forward unchanged. */
+            topics?: unknown;
+            /** @description `kafka`, `postgres`, `webhook`, `mqtt`, `lambda` or `sqs`. */
+            type?: string;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`. For `lambda` and `sqs`: an endpoint that replaces the one of the region. */
+            url?: string | null;
+            /** @description For `kafka`, `postgres` and `mqtt`: the user name. */
+            username?: string | null;
+        };
         /** @description The size limit of a spool. */
         SinkSpool: {
-            /**
-             * @description From `1MiB` to `1TiB`.
-             * @default 1GiB
-             */
+            /** @description From `1MiB` to `1TiB`. */
             size?: string;
-            /**
-             * @description `drop_oldest` or `drop_newest`.
-             * @default drop_oldest
-             */
+            /** @description `drop_oldest` or `drop_newest`. */
             when_full?: string;
+        };
+        /** @description The size limit of a spool. */
+        SinkSpoolPatch: {
+            /** @description From `1MiB` to `1TiB`. */
+            size?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description `drop_oldest` or `drop_newest`. */
+            when_full?: string | null;
         };
         /**
          * @description The delivery state of a sink: the worst state that any node reports.
@@ -9441,12 +11018,18 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["SiteSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        SiteDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["SiteSpecPatch"];
+        };
         /** @description A request to link this cluster to the cloud as an edge site. */
         SiteJoin: {
-            /**
-             * Format: int64
-             * @default 300
-             */
+            /** Format: int64 */
             every_seconds?: number | null;
             live?: boolean | null;
             token: string;
@@ -9577,6 +11160,29 @@ export interface components {
             /** @description The zones of the site. */
             zones?: components["schemas"]["Zone"][];
         };
+        /** @description A place with devices. */
+        SiteSpecPatch: {
+            /** @description The address of the site. */
+            address?: string | null;
+            /**
+             * @description The address of the site's own broker.
+             * @example mqtts://10.0.0.5:8883
+             */
+            broker?: string | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description The position of the site. The map shows devices without a position here. */
+            gps?: null | components["schemas"]["GpsPatch"];
+            /**
+             * @description The IANA name of the time zone.
+             * @example Europe/Berlin
+             */
+            time_zone?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description The zones of the site. */
+            zones?: components["schemas"]["Zone"][] | null;
+        };
         /** @description A site token. Only this response contains it. */
         SiteToken: {
             expires_at: components["schemas"]["Moment"];
@@ -9589,7 +11195,6 @@ export interface components {
             /**
              * Format: int64
              * @description The time that the site has to join.
-             * @default 86400
              */
             ttl_seconds?: number | null;
             /**
@@ -9704,6 +11309,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["StreamSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        StreamDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["StreamSpecPatch"];
+        };
         /**
          * @description The byte order of a number. `word-swapped` is CDAB.
          * @enum {string}
@@ -9720,6 +11334,20 @@ export interface components {
              * @example /event
              */
             kind_pointer?: string;
+        };
+        /** @description Selects the messages that become events: all messages with `kind`, or those that have the field at `kind_pointer`. */
+        StreamEventPatch: {
+            /** @description A JSON pointer to the data to store with the event. Default: the whole payload. */
+            data_pointer?: string | null;
+            /** @description The event kind. */
+            kind?: string | null;
+            /**
+             * @description A JSON pointer to the event kind.
+             * @example /event
+             */
+            kind_pointer?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description A sample of a decoding failure. */
         StreamFailure: {
@@ -9836,7 +11464,6 @@ export interface components {
             /**
              * @description Whether the stream processes messages on `$aws/rules/{stream name}/…`. If `topics` is set, the rest of the topic must
              *     match it.
-             * @default false
              */
             basic_ingest?: boolean;
             /** @description A free-text description. */
@@ -9846,10 +11473,7 @@ export interface components {
              * @example /serial
              */
             device_pointer?: string;
-            /**
-             * @description Whether the stream is disabled and processes no messages.
-             * @default false
-             */
+            /** @description Whether the stream is disabled and processes no messages. */
             disabled?: boolean;
             /** @description Creates events from JSON payloads. */
             event?: components["schemas"]["StreamEvent"];
@@ -9860,16 +11484,12 @@ export interface components {
              * @example /data
              */
             frame_pointer?: string;
-            /**
-             * @description Whether the stream processes the bodies of HTTP heartbeats.
-             * @default false
-             */
+            /** @description Whether the stream processes the bodies of HTTP heartbeats. */
             heartbeats?: boolean;
-            /**
-             * @description Whether to store the stream's reports in history.
-             * @default true
-             */
+            /** @description Whether to store the stream's reports in history. */
             history?: boolean;
+            /** @description A prefix for metric names, joined with a dot. It can contain named topic levels, such as `{channel}`. */
+            metric_prefix?: string;
             /** @description The values to extract as metrics. Default: every number in a JSON payload. */
             metrics?: components["schemas"]["StreamMetric"][];
             /** @description Sinks that receive the stream's messages, in addition to the sinks that list the stream. */
@@ -9901,6 +11521,77 @@ export interface components {
             units?: {
                 [key: string]: string;
             };
+        };
+        /**
+         * @description A rule that decodes messages into metrics and events.
+         *
+         *     The streams `telemetry` and `heartbeats` are built in. A resource with the same name overrides the fields that it sets.
+         */
+        StreamSpecPatch: {
+            /** @description How to use the base name of a `SenML` pack. Default: `keep`. */
+            base_name?: null | components["schemas"]["StreamBaseName"];
+            /**
+             * @description Whether the stream processes messages on `$aws/rules/{stream name}/…`. If `topics` is set, the rest of the topic must
+             *     match it.
+             */
+            basic_ingest?: boolean | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /**
+             * @description A JSON pointer to the device ID. The publisher needs permission to publish that device's telemetry.
+             * @example /serial
+             */
+            device_pointer?: string | null;
+            /** @description Whether the stream is disabled and processes no messages. */
+            disabled?: boolean | null;
+            /** @description Creates events from JSON payloads. */
+            event?: null | components["schemas"]["StreamEventPatch"];
+            /** @description The payload format. Default: `json`. */
+            format?: null | components["schemas"]["StreamFormat"];
+            /**
+             * @description For `hex` and `base64`: a JSON pointer to the frame, if the payload is JSON.
+             * @example /data
+             */
+            frame_pointer?: string | null;
+            /** @description Whether the stream processes the bodies of HTTP heartbeats. */
+            heartbeats?: boolean | null;
+            /** @description Whether to store the stream's reports in history. */
+            history?: boolean | null;
+            /** @description A prefix for metric names, joined with a dot. It can contain named topic levels, such as `{channel}`. */
+            metric_prefix?: string | null;
+            /** @description The values to extract as metrics. Default: every number in a JSON payload. */
+            metrics?: components["schemas"]["StreamMetric"][] | null;
+            /** @description Sinks that receive the stream's messages, in addition to the sinks that list the stream. */
+            sinks?: string[] | null;
+            /**
+             * @description A JSON pointer to the time of the measurement: RFC 3339, or Unix time in any unit from seconds to nanoseconds.
+             * @example /timestamp
+             */
+            time_pointer?: string | null;
+            /**
+             * @description The IANA time zone of timestamps without an offset. Default: UTC.
+             * @example Europe/Berlin
+             */
+            time_zone?: string | null;
+            /**
+             * @description Topic filters. A `{device}` level names the device, which otherwise is the publishing client. A `{metric}` level names the
+             *     metric of a payload that is a plain number.
+             * @example [
+             *       "plant/{device}/climate"
+             *     ]
+             */
+            topics?: string[] | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /**
+             * @description The units that charts show, by metric name. A unit has at most 16 bytes.
+             * @example {
+             *       "temperature": "°C"
+             *     }
+             */
+            units?: {
+                [key: string]: string | null;
+            } | null;
         };
         /** @description The statistics of a stream. Each node counts from its own start. */
         StreamStatus: {
@@ -10029,6 +11720,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["TemplateSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        TemplateDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["TemplateSpecPatch"];
+        };
         /** @description A resource. */
         TemplateResource: {
             /** @description When the resource was last changed. */
@@ -10080,16 +11780,10 @@ export interface components {
             /** @description A free-text description. */
             description?: string;
             /** @description An AWS provisioning template, as an object or a string. */
-            document: Record<string, unknown>;
-            /**
-             * @description Whether devices can use the template.
-             * @default false
-             */
+            document: unknown;
+            /** @description Whether devices can use the template. */
             enabled?: boolean;
-            /**
-             * @description Whether the template is only for devices that connect for the first time with their own certificate.
-             * @default false
-             */
+            /** @description Whether the template is only for devices that connect for the first time with their own certificate. */
             first_connect?: boolean;
             /**
              * @description The pre-provisioning hook: a name from `[provisioning] hooks` in `umbel.toml`, or an ARN with that name.
@@ -10104,7 +11798,6 @@ export interface components {
             /**
              * Format: int64
              * @description Maximum number of devices that one bootstrap certificate can provision per minute on each node.
-             * @default 600
              */
             per_minute?: number;
             /**
@@ -10119,6 +11812,45 @@ export interface components {
             /** @description The versions that AWS tools created. Omit the field to keep them. */
             versions?: components["schemas"]["TemplateVersion"][];
         };
+        /** @description A template for AWS-style provisioning of new devices. */
+        TemplateSpecPatch: {
+            /** @description A free-text description. */
+            description?: string | null;
+            /** @description An AWS provisioning template, as an object or a string. */
+            document?: unknown;
+            /** @description Whether devices can use the template. */
+            enabled?: boolean | null;
+            /** @description Whether the template is only for devices that connect for the first time with their own certificate. */
+            first_connect?: boolean | null;
+            /**
+             * @description The pre-provisioning hook: a name from `[provisioning] hooks` in `umbel.toml`, or an ARN with that name.
+             * @example inventory
+             */
+            hook?: string | null;
+            /**
+             * Format: int64
+             * @description The number of the next version.
+             */
+            next_version?: number | null;
+            /**
+             * Format: int64
+             * @description Maximum number of devices that one bootstrap certificate can provision per minute on each node.
+             */
+            per_minute?: number | null;
+            /**
+             * @description Policies attached to every device, besides those in the document.
+             * @example [
+             *       "device"
+             *     ]
+             */
+            policies?: string[] | null;
+            /** @description Stored for compatibility with AWS tools. It grants no permissions. */
+            role_arn?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description The versions that AWS tools created. Omit the field to keep them. */
+            versions?: components["schemas"]["TemplateVersion"][] | null;
+        };
         /** @description The device that provisioning would create. */
         TemplateTestDevice: {
             /**
@@ -10127,7 +11859,9 @@ export interface components {
              */
             certificate: string;
             /** @description The changes to the record, as a JSON merge patch (RFC 7396). Omitted if the device ID is not available. */
-            changes?: Record<string, unknown>;
+            changes?: {
+                [key: string]: unknown;
+            };
             /** @description The configuration that the device would receive. */
             configuration: {
                 [key: string]: string;
@@ -10158,7 +11892,7 @@ export interface components {
         /** @description A version of a template. */
         TemplateVersion: {
             /** @description The document. Omitted for the current version, which uses the document of the template. */
-            document?: Record<string, unknown>;
+            document?: unknown;
             /**
              * Format: date-time
              * @description The creation time.
@@ -10182,7 +11916,9 @@ export interface components {
             /** @description The time of the entry. For an event, this is the device's time if the message has one. */
             at: components["schemas"]["Moment"];
             /** @description The details in machine-readable form. */
-            details: Record<string, unknown>;
+            details: {
+                [key: string]: unknown;
+            };
             /** @description `presence`, `configuration`, `execution`, `error`, `registry` or `event`. */
             kind: string;
             /** @description When the cluster received the information. */
@@ -10205,6 +11941,15 @@ export interface components {
             name?: string;
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["TokenSpec"];
+        };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        TokenDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["TokenSpecPatch"];
         };
         /** @description A resource. */
         TokenResource: {
@@ -10257,7 +12002,6 @@ export interface components {
             /**
              * @description Whether AWS clients can sign requests with the token. Its name is the access key ID, and the token is the secret key. Can
              *     be enabled only when you create the token or replace its secret.
-             * @default false
              */
             aws?: boolean;
             /** @description A free-text description. */
@@ -10282,6 +12026,38 @@ export interface components {
             signing_key?: string;
             /** @description The user that the token acts for. A token never has more permissions than its user. */
             user: string;
+        };
+        /** @description An API token, with which a program acts for a user. */
+        TokenSpecPatch: {
+            /**
+             * @description Whether AWS clients can sign requests with the token. Its name is the access key ID, and the token is the secret key. Can
+             *     be enabled only when you create the token or replace its secret.
+             */
+            aws?: boolean | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /**
+             * Device scope
+             * @description If set, limits the token to the devices that match this query, in the AWS fleet indexing syntax.
+             * @example site:hq
+             */
+            devices?: string | null;
+            /**
+             * Format: date-time
+             * @description The expiry time.
+             * @example 2027-01-31T12:00:00Z
+             */
+            expires_at?: string | null;
+            /** @description If not empty, limits the token to the permissions of these roles. */
+            roles?: string[] | null;
+            /** @description Shown as `set`. Only the response that creates the secret contains it. */
+            secret?: string | null;
+            /** @description The encrypted key that verifies AWS signatures. Shown as `set` if the token can sign requests. */
+            signing_key?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
+            /** @description The user that the token acts for. A token never has more permissions than its user. */
+            user?: string;
         };
         /** @description A request for a join token. */
         TokenWanted: {
@@ -10362,6 +12138,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["TypeSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        TypeDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["TypeSpecPatch"];
+        };
         /** @description A resource. */
         TypeResource: {
             /** @description When the resource was last changed. */
@@ -10410,10 +12195,7 @@ export interface components {
         };
         /** @description A device type. It applies to the devices whose `type` is its name. */
         TypeSpec: {
-            /**
-             * @description Whether the type can no longer be assigned. Devices that already have it keep it.
-             * @default false
-             */
+            /** @description Whether the type can no longer be assigned. Devices that already have it keep it. */
             deprecated?: boolean;
             /** @description A free-text description. */
             description?: string;
@@ -10432,6 +12214,30 @@ export interface components {
             tags?: {
                 [key: string]: string;
             };
+        };
+        /** @description A device type. It applies to the devices whose `type` is its name. */
+        TypeSpecPatch: {
+            /** @description Whether the type can no longer be assigned. Devices that already have it keep it. */
+            deprecated?: boolean | null;
+            /** @description A free-text description. */
+            description?: string | null;
+            /**
+             * @description The searchable attributes of devices of this type.
+             * @example [
+             *       "model"
+             *     ]
+             */
+            searchable?: string[] | null;
+            /** @description Schemas and other rules for the shadows of these devices, by shadow name. The classic shadow is `$classic`. */
+            shadows?: {
+                [key: string]: null | components["schemas"]["ShadowContractSpecPatch"];
+            } | null;
+            /** @description Key-value pairs for scripts, as in AWS. */
+            tags?: {
+                [key: string]: string | null;
+            } | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description Measurements of a node. Null means unknown. Rates are averages since the previous sample. */
         Usage: {
@@ -10500,6 +12306,15 @@ export interface components {
             /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
             spec: components["schemas"]["UserSpec"];
         };
+        /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
+        UserDefinitionPatch: {
+            /** @description The resource kind. If given, it must match the path. */
+            kind?: string;
+            /** @description The resource name. Required with POST. Otherwise it must match the path. */
+            name?: string;
+            /** @description The definition. PATCH merges it (RFC 7396): `null` removes a field, and arrays are replaced. */
+            spec: components["schemas"]["UserSpecPatch"];
+        };
         /** @description A resource. */
         UserResource: {
             /** @description When the resource was last changed. */
@@ -10555,10 +12370,7 @@ export interface components {
         };
         /** @description A user account. */
         UserSpec: {
-            /**
-             * @description Whether the user is blocked, including their sessions and tokens.
-             * @default false
-             */
+            /** @description Whether the user is blocked, including their sessions and tokens. */
             disabled?: boolean;
             /**
              * @description The e-mail address.
@@ -10583,6 +12395,36 @@ export interface components {
             roles?: string[];
             /** @description The user's ID at the identity provider. Set together with `issuer`. */
             subject?: string;
+        };
+        /** @description A user account. */
+        UserSpecPatch: {
+            /** @description Whether the user is blocked, including their sessions and tokens. */
+            disabled?: boolean | null;
+            /**
+             * @description The e-mail address.
+             * @example anna@example.com
+             */
+            email?: string | null;
+            /** @description The display name. */
+            full_name?: string | null;
+            /** @description The URL of the identity provider that authenticates the user. The user's groups there determine the roles. */
+            issuer?: string | null;
+            /**
+             * @description At least 12 characters, and different from the name. Stored as a hash and shown as `set`. Send `set` or omit the field to
+             *     keep the password, or `null` to remove it. A hash from `umbel user hash` is stored unchanged.
+             */
+            password?: string | null;
+            /**
+             * @description `viewer`, `operator`, `admin` or custom roles. The user has the permissions of all listed roles.
+             * @example [
+             *       "operator"
+             *     ]
+             */
+            roles?: string[] | null;
+            /** @description The user's ID at the identity provider. Set together with `issuer`. */
+            subject?: string | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            umbel_unset_marker?: boolean | null;
         };
         /** @description The device count for one value. */
         ValueCount: {
@@ -10694,29 +12536,18 @@ export interface components {
         };
         /** @description A zone, such as a room, hall or yard. */
         ZoneCount: {
-            /**
-             * @description False if devices refer to the zone but the site does not define it.
-             * @default false
-             */
-            defined?: boolean;
-            /**
-             * Format: int64
-             * @default 0
-             */
-            device_count?: number;
-            /**
-             * @description The floors of the zone, as the site defines them.
-             * @default []
-             */
-            floors?: unknown[];
-            /** @default  */
-            name?: string;
+            /** @description False if devices refer to the zone but the site does not define it. */
+            defined: boolean;
+            /** Format: int64 */
+            device_count: number;
+            /** @description The floors of the zone, as the site defines them. */
+            floors: unknown[];
+            name: string;
             /**
              * Format: int64
              * @description Number of online devices in the zone.
-             * @default 0
              */
-            online?: number;
+            online: number;
         };
         /** @description The zones of a site. */
         ZoneCounts: {
@@ -10884,7 +12715,9 @@ export interface operations {
                  *       "nightVision": "ON"
                  *     }
                  */
-                "application/json": Record<string, unknown>;
+                "application/json": {
+                    [key: string]: unknown;
+                };
             };
         };
         responses: {
@@ -11303,7 +13136,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["AlertRuleDefinition"];
+                "application/merge-patch+json": components["schemas"]["AlertRuleDefinitionPatch"];
             };
         };
         responses: {
@@ -11702,7 +13535,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["ArtifactDefinition"];
+                "application/merge-patch+json": components["schemas"]["ArtifactDefinitionPatch"];
             };
         };
         responses: {
@@ -11726,11 +13559,11 @@ export interface operations {
                 version: string;
                 /** @description The SHA-256 of the file, in hexadecimal. */
                 sha256: string;
-                /** @description A signature of the file, in Base64. */
+                /** @description A signature of the file, in Base64. Default: that of the existing artifact. */
                 signature?: string;
                 /** @description A free-text description. */
                 description?: string;
-                /** @description The device types that can install the file. Default: those of the existing artifact, or else all devices. */
+                /** @description The device types that can install the file, repeated or separated by commas. Default: those of the existing artifact, or else all devices. */
                 device_types?: string[];
             };
             header?: never;
@@ -12111,7 +13944,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["AuthorityDefinition"];
+                "application/merge-patch+json": components["schemas"]["AuthorityDefinitionPatch"];
             };
         };
         responses: {
@@ -12398,7 +14231,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["AuthorizerDefinition"];
+                "application/merge-patch+json": components["schemas"]["AuthorizerDefinitionPatch"];
             };
         };
         responses: {
@@ -12651,6 +14484,49 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["CertificatesChanged"];
+                };
+            };
+        };
+    };
+    putInlinePolicy: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The certificate ID: the SHA-256 hash of its DER encoding. */
+                id: string;
+                /** @description The name of the policy. */
+                policy: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "Statement": [
+                 *         {
+                 *           "Action": "iot:Connect",
+                 *           "Effect": "Allow",
+                 *           "Resource": "client/door-7"
+                 *         }
+                 *       ],
+                 *       "Version": "2012-10-17"
+                 *     }
+                 */
+                "application/json": {
+                    [key: string]: unknown;
+                };
+            };
+        };
+        responses: {
+            /** @description The certificate */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Certificate"];
                 };
             };
         };
@@ -12974,7 +14850,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["ChannelDefinition"];
+                "application/merge-patch+json": components["schemas"]["ChannelDefinitionPatch"];
             };
         };
         responses: {
@@ -13862,7 +15738,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["CommandDefinition"];
+                "application/merge-patch+json": components["schemas"]["CommandDefinitionPatch"];
             };
         };
         responses: {
@@ -14120,7 +15996,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["ConfigurationDefinition"];
+                "application/merge-patch+json": components["schemas"]["ConfigurationDefinitionPatch"];
             };
         };
         responses: {
@@ -14787,6 +16663,8 @@ export interface operations {
                 shadows?: boolean;
                 /** @description Whether to also delete the retained messages that count against the device's quota. */
                 retained?: boolean;
+                /** @description Whether to also erase the device's history, as `DELETE /api/v1/devices/{id}/history` does. */
+                history?: boolean;
             };
             header?: {
                 /**
@@ -14836,7 +16714,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["Registration"];
+                "application/merge-patch+json": components["schemas"]["RegistrationPatch"];
             };
         };
         responses: {
@@ -15636,6 +17514,58 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["MetricHistory"];
+                };
+            };
+        };
+    };
+    eraseDeviceHistory: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The data is unreadable, and its purge is pending */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HistoryErasure"];
+                };
+            };
+        };
+    };
+    getDeviceHistoryErasure: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The erasure */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["HistoryErasure"];
                 };
             };
         };
@@ -16724,7 +18654,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["GroupDefinition"];
+                "application/merge-patch+json": components["schemas"]["GroupDefinitionPatch"];
             };
         };
         responses: {
@@ -16805,6 +18735,8 @@ export interface operations {
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
+                /** @description Also include deleted devices, and all other IDs in history. This scans the whole time range. Default: `false`. */
+                include_deleted?: boolean;
                 /**
                  * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
@@ -16882,6 +18814,8 @@ export interface operations {
                  * @example state:offline AND group:floor-3
                  */
                 q?: string;
+                /** @description Also include deleted devices, and all other IDs in history. This scans the whole time range. Default: `false`. */
+                include_deleted?: boolean;
                 /**
                  * @description The start: RFC 3339, a date, a local date and time, `now`, `-24h`, or Unix time in seconds or milliseconds.
                  * @example -24h
@@ -17719,7 +19653,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["PolicyDefinition"];
+                "application/merge-patch+json": components["schemas"]["PolicyDefinitionPatch"];
             };
         };
         responses: {
@@ -17977,7 +19911,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["ProfileDefinition"];
+                "application/merge-patch+json": components["schemas"]["ProfileDefinitionPatch"];
             };
         };
         responses: {
@@ -18373,7 +20307,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["RoleDefinition"];
+                "application/merge-patch+json": components["schemas"]["RoleDefinitionPatch"];
             };
         };
         responses: {
@@ -18656,7 +20590,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["RolloutDefinition"];
+                "application/merge-patch+json": components["schemas"]["RolloutDefinitionPatch"];
             };
         };
         responses: {
@@ -19202,7 +21136,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["RuleDefinition"];
+                "application/merge-patch+json": components["schemas"]["RuleDefinitionPatch"];
             };
         };
         responses: {
@@ -19501,7 +21435,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["SettingDefinition"];
+                "application/merge-patch+json": components["schemas"]["SettingDefinitionPatch"];
             };
         };
         responses: {
@@ -19779,7 +21713,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["SilenceDefinition"];
+                "application/merge-patch+json": components["schemas"]["SilenceDefinitionPatch"];
             };
         };
         responses: {
@@ -20037,7 +21971,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["SinkDefinition"];
+                "application/merge-patch+json": components["schemas"]["SinkDefinitionPatch"];
             };
         };
         responses: {
@@ -20446,7 +22380,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["SiteDefinition"];
+                "application/merge-patch+json": components["schemas"]["SiteDefinitionPatch"];
             };
         };
         responses: {
@@ -21160,7 +23094,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["StreamDefinition"];
+                "application/merge-patch+json": components["schemas"]["StreamDefinitionPatch"];
             };
         };
         responses: {
@@ -21448,7 +23382,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["TemplateDefinition"];
+                "application/merge-patch+json": components["schemas"]["TemplateDefinitionPatch"];
             };
         };
         responses: {
@@ -21736,7 +23670,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["TokenDefinition"];
+                "application/merge-patch+json": components["schemas"]["TokenDefinitionPatch"];
             };
         };
         responses: {
@@ -21994,7 +23928,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["TypeDefinition"];
+                "application/merge-patch+json": components["schemas"]["TypeDefinitionPatch"];
             };
         };
         responses: {
@@ -22305,7 +24239,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/merge-patch+json": components["schemas"]["UserDefinition"];
+                "application/merge-patch+json": components["schemas"]["UserDefinitionPatch"];
             };
         };
         responses: {
