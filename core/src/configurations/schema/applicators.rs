@@ -56,22 +56,76 @@ impl Validator<'_> {
             skips_unchanged: false,
             ..instance
         };
-        let mut errors = self.branch_errors(branches, whole);
-        if errors.len() == branches.len()
+        let start = self.evaluated.len();
+        let result = self.count_matches(branches, whole);
+        if result.is_err()
             && instance.skips_unchanged
             && let Some(value) = instance.before
-            && branches.iter().all(|branch| {
-                self.apply_apart(branch, Instance { value, ..whole })
-                    .is_err()
-            })
+            && self
+                .count_matches(branches, Instance { value, ..whole })
+                .is_err()
         {
-            errors = self.branch_errors(branches, instance);
+            self.evaluated.truncate(start);
+            return self.count_matches(branches, instance);
+        }
+        result
+    }
+
+    fn count_matches(&mut self, branches: &[Json], instance: Instance<'_>) -> Checked<usize> {
+        let start = self.evaluated.len();
+        let mut errors = self.branch_errors(branches, instance);
+        let count = branches.len() - errors.len();
+        if count == 0 {
+            return Err(summarize(errors));
+        }
+        let Some(before) = instance.before else {
+            return Ok(count);
+        };
+        if self.matches_any(branches, instance.value) {
+            return Ok(count);
         }
 
-        match branches.len() - errors.len() {
-            0 => Err(summarize(errors)),
-            matching => Ok(matching),
+        // The matching branches lack required fields, so they excuse only the fields that they describe.
+        self.charge(errors.len().saturating_mul(self.evaluated.len() - start))?;
+        errors.retain(|error| {
+            error.pointer.split('/').nth(1).is_some_and(|segment| {
+                let field = segment.replace("~1", "/").replace("~0", "~");
+                !self
+                    .evaluated
+                    .iter()
+                    .skip(start)
+                    .any(|name| **name == *field)
+            })
+        });
+
+        // Only a removal may make a valid object incomplete.
+        if errors.is_empty()
+            && self.matches_any(branches, before)
+            && self.keeps_fields(before, instance.value)
+        {
+            errors = self.branch_errors(branches, Instance::new(instance.value));
         }
+        if errors.is_empty() {
+            Ok(count)
+        } else {
+            Err(summarize(errors))
+        }
+    }
+
+    fn matches_any(&mut self, branches: &[Json], value: &Json) -> bool {
+        branches.iter().any(|branch| self.matches(branch, value))
+    }
+
+    fn keeps_fields(&mut self, before: &Json, value: &Json) -> bool {
+        let (Json::Object(previous), Json::Object(fields)) = (before, value) else {
+            return *value != Json::Null;
+        };
+        previous.iter().all(|(name, old)| {
+            self.charge(STEP_COST + name.len()).is_ok()
+                && fields
+                    .get(name)
+                    .is_some_and(|new| self.keeps_fields(old, new))
+        })
     }
 
     fn branch_errors(&mut self, branches: &[Json], instance: Instance<'_>) -> Vec<SchemaError> {
@@ -155,9 +209,12 @@ fn summarize(mut errors: Vec<SchemaError>) -> SchemaError {
         .next()
         .unwrap_or_else(|| SchemaError::new("matches no schema"));
     let deepest = depth(&summary);
-    for error in errors.take_while(|error| depth(error) == deepest) {
+    // In a tagged union, the intended branch lacks a field while the others reject the tag.
+    for error in
+        errors.filter(|error| depth(error) == deepest || error.detail.ends_with("` is missing"))
+    {
         summary.detail.push_str(", or ");
-        if error.pointer != summary.pointer {
+        if error.pointer != summary.pointer && !error.pointer.is_empty() {
             summary
                 .detail
                 .extend(["`", error.pointer.trim_start_matches('/'), "` "]);

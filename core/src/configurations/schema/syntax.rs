@@ -298,13 +298,22 @@ fn is_valid(shape: Shape, value: &Json) -> bool {
     }
 }
 
+/// Also accepts `[\w-.]`, whose hyphen JavaScript reads as a literal.
+pub(super) fn compile_pattern(pattern: &str) -> Result<Regex, String> {
+    Regex::new(pattern, PATTERN_SIZE_MAX).or_else(|_| {
+        let escaped = pattern
+            .replace(r"\w-", r"\w\-")
+            .replace(r"\d-", r"\d\-")
+            .replace(r"\s-", r"\s\-");
+        Regex::new(&escaped, PATTERN_SIZE_MAX)
+    })
+}
+
 fn check_pattern(pattern: &str) -> Checked {
-    Regex::new(pattern, PATTERN_SIZE_MAX)
-        .map(drop)
-        .or_else(|error| {
-            fail(format!(
-                "cannot use the pattern `{}`: {error}",
-                truncate_for_display(pattern)
-            ))
-        })
+    compile_pattern(pattern).map(drop).or_else(|error| {
+        fail(format!(
+            "cannot use the pattern `{}`: {error}",
+            truncate_for_display(pattern)
+        ))
+    })
 }

@@ -36,6 +36,7 @@ fn each_keyword_accepts_a_valid_value_and_locates_an_invalid_one() {
         {"const":null} | null | 0 | must be null
         {"enum":[[1]]} | [1.0] | [2] | must be one of [[1]]
         {"multipleOf":0.1} | 0.3 | 0.35 | must be a multiple of 0.1
+        {"pattern":"^[\\w-.]+$"} | "a-b.c" | "a b" | must match the pattern `^[\w-.]+$`
         {"pattern":"b+$"} | "abb" | "ba" | must match the pattern `b+$`
         {"$ref":"#/$defs/a%20~1","$defs":{"a /":{"maximum":1}}} | 1 | 2 | must be at most 1
         {"items":{"$ref":"#"},"maximum":1} | [[1]] | [[1,2]] | /0/1 must be at most 1
@@ -141,5 +142,30 @@ fn a_version_that_release_0_3_accepted_blocks_no_edit() {
     for (text, is_valid) in [("ab", true), ("abc", false)] {
         let wanted = spec(json!({"v1.0": {"a": "abc"}, "v1.1": {"a": text}}));
         assert_eq!(check_schema(Some(&stored), &wanted).is_ok(), is_valid);
+    }
+}
+
+#[test]
+fn a_branch_without_its_required_fields_excuses_no_invalid_update() {
+    let heat = json!({"properties": {"k": {"const": 1}, "x": {"maximum": 35}}, "required": ["x"]});
+    let fan = json!({"properties": {"k": {"const": 2}, "y": {"maximum": 3}}, "required": ["y"]});
+    let table = r#"
+        {} | {"x":99} | /x must be at most 35
+        {"x":20} | {"x":99} | /x must be at most 35
+        {"x":99} | {"x":98} | /x must be at most 35
+        {"x":99} | {"x":99,"z":1} | valid
+        {"x":20} | {"y":1} | valid
+        {"x":20} | {"z":1} | valid
+        {"k":1,"x":20} | {"k":2,"x":20} | /k must be 1, or `y` is missing
+    "#;
+    for keyword in ["anyOf", "oneOf"] {
+        let schema = json!({keyword: [heat, fan]}).to_string();
+        for [before, after, expected] in rows(table) {
+            assert_eq!(
+                validate(&schema, Some(before), after),
+                expected,
+                "{before} {after}"
+            );
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Checked, PATTERN_SIZE_MAX, SchemaError, assertions::check_count, fail};
+use super::{Checked, SchemaError, assertions::check_count, fail, syntax::compile_pattern};
 use crate::{
     json::{Json, JsonObject, truncate_for_display},
     rules::Regex,
@@ -307,7 +307,7 @@ impl<'s> Validator<'s> {
         let regex = match self.patterns.entry(Arc::clone(pattern)) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let regex = Regex::new(pattern, PATTERN_SIZE_MAX).map_err(SchemaError::new)?;
+                let regex = compile_pattern(pattern).map_err(SchemaError::new)?;
                 self.work_left = self.work_left.saturating_sub(4 * STEP_COST * regex.size());
                 entry.insert(regex)
             },
