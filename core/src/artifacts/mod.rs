@@ -99,6 +99,7 @@ impl Artifact {
         url: Option<&str>,
         certificate_file: &str,
         is_forced: bool,
+        component: Option<&Name>,
     ) -> JsonObject {
         let document = json!({
             "operation": "install-firmware",
@@ -109,6 +110,7 @@ impl Artifact {
             "signature": self.signature,
             "url": url,
             "force": is_forced.then_some(true),
+            "component": component,
             "afr_ota": {
                 "protocols": ["MQTT"],
                 "streamname": name,

@@ -26,8 +26,10 @@ pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
         .enumerate()
         .find(|(_, (one, other))| compare_parts(one, other).is_ne());
     let Some((index, (one, other))) = difference else {
-        let number = |version: &str| build(version).parse::<u64>().ok();
-        return number(target).is_some() && number(target) < number(running);
+        // Builds with different letters, such as commit hashes, have no order.
+        let letters = |version: &str| build(version).replace(|c: char| !c.is_alphabetic(), "");
+        return letters(target) == letters(running)
+            && compare(build(target), build(running)).is_lt();
     };
 
     let is_patch = |suffix: &[u8], base: &[u8]| {
@@ -36,11 +38,20 @@ pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
     is_patch(other, one) || (!is_patch(one, other) && compare_parts(one, other).is_lt())
 }
 
+/// Whether a version has a meaningful order, unlike a commit hash or `unknown`.
+pub(crate) fn is_ordered(version: &str) -> bool {
+    trim(version)
+        .split(['.', '-', '_', ' ', '+'])
+        .any(|word| word.trim_start_matches(['v', 'V']).parse::<u64>().is_ok())
+}
+
 fn is_patch_suffix(part: &[u8]) -> bool {
     part.iter().all(u8::is_ascii_alphabetic)
-        && !["alpha", "beta", "rc", "pre", "preview", "dev", "snapshot"]
-            .iter()
-            .any(|word| part.eq_ignore_ascii_case(word.as_bytes()))
+        && ![
+            "alpha", "beta", "rc", "pre", "preview", "dev", "snapshot", "nightly", "test",
+        ]
+        .iter()
+        .any(|word| part.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// Returns the build metadata. Default: `0`.
@@ -109,6 +120,9 @@ mod tests {
     fn build_numbers_and_patch_suffixes_are_newer() {
         for (older, newer) in [
             ("2.1+7", "2.1+10"),
+            ("2.1+build.7", "2.1+build.8"),
+            ("2.1+b7", "2.1+b10"),
+            ("2.1-nightly", "2.1"),
             ("2.1.0", "2.1-hotfix1"),
             ("2.1", "2.1a"),
             ("2.1a", "2.1.1"),

@@ -121,9 +121,9 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
     let certificate_file = spec.text("certificate_file")?.unwrap_or_default();
     let is_forced = spec.flag("force")?;
     let render = |url: Option<&str>| {
-        let document = artifact
-            .as_ref()
-            .map(|artifact| artifact.job_document(&name, url, certificate_file, is_forced));
+        let document = artifact.as_ref().map(|artifact| {
+            artifact.job_document(&name, url, certificate_file, is_forced, component.as_ref())
+        });
         Json::Object(apply_merge_patch(
             &JsonObject::default(),
             &document.unwrap_or_default(),

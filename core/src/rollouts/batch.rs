@@ -169,6 +169,11 @@ impl<'a> Batch<'a> {
         self.write(execution, None, true);
     }
 
+    /// Stores a change that users do not see, without a new version or time.
+    pub(super) fn rewrite(&mut self, execution: &Execution) {
+        self.write(execution, Some(execution.status), true);
+    }
+
     pub(super) fn remove(&mut self, execution: &Execution) {
         self.write(execution, Some(execution.status), false);
     }

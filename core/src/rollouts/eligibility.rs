@@ -189,6 +189,8 @@ impl<'a> Batch<'a> {
                 .is_none_or(|skip| skip.code == ALREADY_INSTALLED)
         {
             let key = &execution.key;
+            self.prevent_repeats(key)?;
+
             let others = self.tracker.open_of(&key.device).filter(|other| {
                 self.checked_firmware(&other.key).is_some()
                     && !self.is_newer(self.rollout(&other.key), key)
@@ -350,7 +352,9 @@ impl<'a> Batch<'a> {
         let reason = match execution.before.as_deref() {
             // Release 0.3 stored no baseline.
             None | Some("") if firmware.is_below(Some(running)) => {
-                format!("the device reported the newer version {running} after the rollout began")
+                format!(
+                    "the device reported the newer version {running} after the rollout began: set `force` to downgrade it"
+                )
             },
             Some(before) if !before.is_empty() && !version_order::is_same(before, running) => {
                 format!(

@@ -296,6 +296,8 @@ impl Batch<'_> {
             self.insert(&execution);
             return Ok(Some(execution));
         };
+        self.restore_baseline(&mut execution)?;
+
         let record = self.context.store.record(device)?;
         let is_replaced = execution.status != Status::Waiting
             && record.is_some_and(|record| execution.predates_device(&record, self.context.now));

@@ -65,6 +65,53 @@ impl Batch<'_> {
         Ok(!previous.is_some_and(|previous| previous.has_version(running)))
     }
 
+    /// Whether `later` belongs to a newer rollout with a lower version.
+    fn is_rollback_of(&self, later: &Key, earlier: &Key) -> bool {
+        let images = self.firmware(later).zip(self.firmware(earlier));
+        self.is_newer(self.rollout(later), earlier)
+            && images.is_some_and(|(new, old)| new.is_below(old.version.as_deref()))
+    }
+
+    /// Records a rollback in the updates that it reverts, because the user may delete its rollout.
+    pub(super) fn prevent_repeats(&mut self, key: &Key) -> ReadResult {
+        let rollouts = self.context.rollouts;
+        for other in rollouts.iter().filter(|other| other.is_continuous()) {
+            let earlier = Key::for_rollout(other.id(), key.device.clone());
+            if self.is_rollback_of(key, &earlier)
+                && let Some(mut update) = self.get(&earlier)?
+                && matches!(update.status, Status::InProgress | Status::Succeeded)
+            {
+                update.before = None;
+                self.rewrite(&update);
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a success repeatable once the device itself reports the version that the registry lacked.
+    pub(super) fn restore_baseline(&mut self, execution: &mut Execution) -> ReadResult {
+        let key = &execution.key;
+        let is_reported = execution.status == Status::Succeeded
+            && execution.before.is_none()
+            // After a repeat, the version in the registry may be a copy from the job.
+            && execution.installations() == 1
+            && self.is_installed(execution)?
+            && self.has_reported_since(key, execution.updated_at)?;
+        if !is_reported {
+            return Ok(());
+        }
+        for other in self.context.rollouts.iter() {
+            let later = Key::for_rollout(other.id(), key.device.clone());
+            if self.is_rollback_of(&later, key) && self.get(&later)?.is_some() {
+                return Ok(());
+            }
+        }
+
+        execution.before = Some(String::new());
+        self.rewrite(execution);
+        Ok(())
+    }
+
     /// Repeats the successful update of a device that has returned to a lower version, as after a factory reset.
     pub(super) fn repeat_lost_update(
         &mut self,
@@ -89,7 +136,7 @@ impl Batch<'_> {
 
     fn has_lost_update(&self, execution: &Execution) -> ReadResult<bool> {
         let key = &execution.key;
-        // Without a baseline, the registry may never have had this image's version.
+        // Without a baseline, the update was reverted, or the registry may never have had its version.
         let is_recorded = execution.status == Status::Succeeded && execution.before.is_some();
         let firmware = self.firmware(key).filter(|_| is_recorded);
         let Some(installed) = firmware.and_then(|firmware| firmware.version.as_deref()) else {
@@ -98,7 +145,12 @@ impl Batch<'_> {
         let record = self.context.store.record(&key.device)?;
         let running = record.as_deref().and_then(running_version);
         let Some(running) = running.filter(|running| {
-            !running.is_empty() && version_order::is_downgrade(running, installed)
+            if version_order::is_ordered(running) && version_order::is_ordered(installed) {
+                return version_order::is_downgrade(running, installed);
+            }
+            !running.is_empty()
+                && execution.before.as_deref() == Some(*running)
+                && !version_order::is_same(running, installed)
         }) else {
             return Ok(false);
         };

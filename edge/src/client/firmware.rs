@@ -77,9 +77,13 @@ impl Progress<'_> {
 }
 
 pub(super) fn is_firmware_job(shared: &Shared, job: &Execution) -> bool {
-    shared.handlers.firmware.is_some()
-        && job
-            .document
+    shared.handlers.firmware.is_some() && is_main_firmware(&job.document)
+}
+
+/// The firmware handlers know only the main version, so a component's image goes to the job handler.
+fn is_main_firmware(document: &Value) -> bool {
+    document.get("component").is_none()
+        && document
             .get("operation")
             .is_some_and(|operation| operation == "install-firmware")
 }
@@ -374,6 +378,15 @@ fn sha256(file: &mut File) -> io::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_image_of_a_component_is_not_installed_as_the_main_firmware() {
+        let operation = "install-firmware";
+        assert!(is_main_firmware(&json!({"operation": operation})));
+        assert!(!is_main_firmware(
+            &json!({"operation": operation, "component": "modem"})
+        ));
+    }
 
     #[test]
     fn spellings_of_one_version_are_equal() {

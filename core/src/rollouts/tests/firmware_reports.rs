@@ -88,6 +88,9 @@ fn a_component_neither_reads_nor_writes_the_version_of_its_device() {
             "r",
             &json!({"action": {"firmware": {"artifact": "2", "component": "modem"}}}),
         );
+        let job = world.job("$next/get", "");
+        assert_eq!(job["execution"]["jobDocument"]["component"], "modem");
+
         world.job("r/update", report);
         assert_eq!(world.shown("r"), expected);
         assert!(world.effects.is_empty());
@@ -149,4 +152,50 @@ fn a_continuous_rollout_does_not_undo_a_rollback() {
         world.boot("1");
         assert_eq!(world.shown("r"), "succeeded");
     }
+}
+
+#[test]
+fn a_reverted_update_is_not_repeated_after_a_reset_or_the_deletion_of_the_rollback() {
+    let mut world = Fixture::running("1");
+    world.start("r", &continuous("*"));
+    world.install_next("2");
+    world.start("back", &firmware("1"));
+    world.boot("2");
+    world.install_next("1");
+    world.boot("0.5");
+    assert_eq!(world.shown("r"), "succeeded");
+
+    world
+        .defined
+        .catalog
+        .put(resource::Kind::Rollout, &name("back"), None);
+    world.boot("1");
+    assert_eq!(world.shown("r"), "succeeded");
+}
+
+#[test]
+fn a_version_without_an_order_causes_a_repeat_only_if_the_device_ran_it_before() {
+    for (version, expected) in [
+        ("1a2b3c4", "succeeded"),
+        ("unknown", "succeeded"),
+        ("factory", "waiting"),
+    ] {
+        let mut world = Fixture::running("factory");
+        world.start("r", &continuous("*"));
+        world.install_next("2");
+        world.boot(version);
+        assert_eq!(world.shown("r"), expected, "{version}");
+    }
+}
+
+#[test]
+fn a_reconnect_during_the_job_does_not_prevent_a_later_repeat() {
+    let mut world = Fixture::running("1");
+    world.start("r", &continuous("*"));
+    world.job("start-next", "");
+    world.boot("1");
+    world.job("r/update", CONFIRMED);
+    world.boot("2");
+    world.boot("1");
+    assert_eq!(world.shown("r"), "waiting");
 }
