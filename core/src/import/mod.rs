@@ -11,7 +11,7 @@ pub use self::{
     baseline::{Baseline, Fields, Merged, names_in},
     limits::{LimitUse, limit_uses},
 };
-use crate::certificates::Status;
+use crate::{certificates::Status, policy::ArnScope};
 
 /// The kinds of items that are not in the catalog.
 pub const THING: &str = "thing";
@@ -28,6 +28,13 @@ pub struct SourceId {
 }
 
 impl SourceId {
+    pub fn arn_scope(&self) -> ArnScope<'_> {
+        ArnScope {
+            region: &self.region,
+            account: self.account.as_deref(),
+        }
+    }
+
     pub fn is_same(&self, other: &Self) -> bool {
         self.region == other.region
             && match (&self.account, &other.account) {
@@ -145,6 +152,9 @@ pub struct CertificateCopy {
     pub pem: String,
     pub status: Status,
     pub things: Vec<String>,
+    /// The `things` that this run has not imported. They could lack a group's `Deny`, so they get no new attachment.
+    #[serde(default)]
+    pub skipped_things: Vec<String>,
     /// The documents of inline policies by name. A catalog policy has empty text.
     pub policies: BTreeMap<String, String>,
 }

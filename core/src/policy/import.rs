@@ -11,6 +11,14 @@ use crate::json::{self, Json, JsonLimits};
 
 const DOMAIN_NAME: &str = "iot:DomainName";
 
+/// The region and account in which a policy applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ArnScope<'a> {
+    pub region: &'a str,
+    /// `None` for another Umbel, which accepts any region and account.
+    pub account: Option<&'a str>,
+}
+
 #[derive(Clone, Debug)]
 pub struct ImportedPolicy {
     /// Compact JSON.
@@ -23,7 +31,7 @@ pub struct ImportedPolicy {
 }
 
 /// Removes the parts of an AWS policy that have no effect. Fails if an unsupported part could have one.
-pub fn import(text: &str) -> Result<ImportedPolicy, PolicyError> {
+pub fn import(text: &str, source: ArnScope<'_>) -> Result<ImportedPolicy, PolicyError> {
     let mut document = Value::from(read(text)?);
     let mut warnings = Vec::new();
     let mut problems = Vec::new();
@@ -48,6 +56,7 @@ pub fn import(text: &str) -> Result<ImportedPolicy, PolicyError> {
                 &mut problems
             };
             if remove_domain_condition(&mut statement, place, findings)
+                && remove_foreign_arns(&mut statement, source, place, &mut warnings)
                 && remove_ineffective(&mut statement, place, &mut warnings)?
             {
                 kept.push(statement);
@@ -143,6 +152,61 @@ fn remove_domain_condition(
     !is_deny
 }
 
+/// Umbel ignores the region and account of an ARN, so a foreign one would take effect. Returns whether the statement remains.
+fn remove_foreign_arns(
+    statement: &mut Value,
+    source: ArnScope<'_>,
+    place: PolicyLocation,
+    warnings: &mut Vec<String>,
+) -> bool {
+    let Some(fields) = statement.as_object_mut() else {
+        return true;
+    };
+    for element in ["Resource", "NotResource"] {
+        let listed = fields.get(element).map(entries).unwrap_or_default();
+        let (foreign, remaining): (Vec<Value>, Vec<Value>) = listed
+            .into_iter()
+            .partition(|entry| entry.as_str().is_some_and(|arn| is_foreign(arn, source)));
+        for arn in &foreign {
+            warnings.push(format!(
+                "{place}: {arn} is removed, because another region or account has no effect"
+            ));
+        }
+        if !foreign.is_empty() && !replace_entries(fields, element, remaining) {
+            return false;
+        }
+    }
+    true
+}
+
+fn is_foreign(arn: &str, source: ArnScope<'_>) -> bool {
+    let Some(own_account) = source.account else {
+        return false;
+    };
+    let fields: Vec<&str> = arn.split(':').collect();
+    let ["arn", _, "iot", region, account, ..] = *fields.as_slice() else {
+        return false;
+    };
+    let differs = |pattern: &str, own: &str| {
+        !pattern.is_empty() && !pattern.contains(['/', '$']) && !resource::matches(pattern, own)
+    };
+    !region.contains(['/', '$'])
+        && (differs(region, source.region) || fields.len() > 5 && differs(account, own_account))
+}
+
+/// Returns whether the statement can still match.
+fn replace_entries(fields: &mut Map<String, Value>, element: &str, remaining: Vec<Value>) -> bool {
+    if !remaining.is_empty() {
+        fields.insert(element.to_owned(), remaining.into());
+    } else if element == "NotResource" {
+        fields.remove(element);
+        fields.insert("Resource".to_owned(), "*".into());
+    } else {
+        return false;
+    }
+    true
+}
+
 /// Returns whether the statement remains. Each round removes an entry or returns.
 fn remove_ineffective(
     statement: &mut Value,
@@ -167,12 +231,7 @@ fn remove_ineffective(
 
         warnings.push(format!("{error} (removed, because it has no effect)"));
         remaining.remove(position);
-        if !remaining.is_empty() {
-            fields.insert((*element).to_owned(), remaining.into());
-        } else if *element == "NotResource" {
-            fields.remove(*element);
-            fields.insert("Resource".to_owned(), "*".into());
-        } else {
+        if !replace_entries(fields, element, remaining) {
             return Ok(false);
         }
     }
@@ -215,7 +274,7 @@ mod tests {
         ]));
         assert!(Policy::parse(&source).is_err());
 
-        let imported = import(&source).unwrap();
+        let imported = import(&source, ArnScope::default()).unwrap();
         let stored: Value = serde_json::from_str(&imported.document).unwrap();
         assert_eq!(
             stored["Statement"],
@@ -240,7 +299,10 @@ mod tests {
             json!({"Effect": "deny", "Action": "*", "Resource": "*"}),
             json!({"Effect": "Deny", "Action": [7], "Resource": "*"}),
         ] {
-            assert!(import(&policy_text(&statement)).is_err(), "{statement}");
+            assert!(
+                import(&policy_text(&statement), ArnScope::default()).is_err(),
+                "{statement}"
+            );
         }
     }
 
@@ -253,6 +315,31 @@ mod tests {
             let parse = |text: String| serde_json::from_str::<Value>(&text).unwrap();
             let result = without_ineffective_allows(&policy_text(&json!([connect, idle])));
             assert_eq!(result.map(parse), expected.map(parse));
+        }
+    }
+
+    #[test]
+    fn an_arn_of_another_region_or_account_has_no_effect() {
+        let source = ArnScope {
+            region: "us-east-1",
+            account: Some("1"),
+        };
+        for (suffix, applies) in [
+            ("us-east-1:1:client/*", true),
+            ("us-*:*:client/*", true),
+            ("us-east-1:2:client/*", false),
+            ("eu-west-1:1:client/*", false),
+            ("eu-*:*", false),
+        ] {
+            let arn = format!("arn:aws:iot:{suffix}");
+            let text = policy_text(&json!([
+                {"Effect": "Allow", "Action": "iot:Connect", "Resource": "*"},
+                {"Effect": "Deny", "Action": "iot:Connect", "Resource": arn},
+            ]));
+            let imported = import(&text, source).unwrap();
+            assert_eq!(imported.policy.can_connect(None), !applies, "{arn}");
+            assert_eq!(imported.warnings.is_empty(), applies, "{arn}");
+            assert!(!is_foreign(&arn, ArnScope::default()));
         }
     }
 }

@@ -37,7 +37,7 @@ pub use document::{PATTERNS_MAX, POLICY_BYTES_MAX, PolicyError, PolicyLocation, 
 pub(crate) use extent::DEVICE_ROOTS;
 pub use extent::Holder;
 pub(crate) use import::without_ineffective_allows;
-pub use import::{ImportedPolicy, import};
+pub use import::{ArnScope, ImportedPolicy, import};
 pub use inline::{InlinePolicyError, check_inline_policy};
 pub use reserved::client_may_publish;
 pub use resource::matches as matches_pattern;

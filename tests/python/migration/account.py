@@ -48,7 +48,8 @@ class Account:
         threading.Thread(target=server.serve_forever, daemon=True).start()
 
     def policy(self, name, *statements):
-        self.policies[name] = policy(*statements)
+        text = json.dumps(policy(*statements))
+        self.policies[name] = json.loads(text.replace("arn:aws:iot:eu-central-1:123456789012:", self.arn))
         return name
 
     def thing(self, name, groups=(), **fields):

@@ -4,6 +4,7 @@ import json
 from types import SimpleNamespace
 
 import pytest
+import requests
 from account import Account
 from stand_ins import eventually, serve, statement
 
@@ -168,13 +169,15 @@ def test_the_dry_run_lists_everything_that_would_not_work(node):
     account.rule("d_queue", "SELECT * FROM 'd'", {"kinesis": {"streamName": "s"}})
     account.device("d-door-1", account.policy("d-doors", statement("Connect", "client/d-door-*")))
     account.thing("d-door-2")
+    by_name = account.policy("d-named", statement("Connect", "client/${iot:Certificate.Subject.CommonName}"))
+    account.device("d-named", by_name, subject="CN=d-door-1")
     url, _ = serve(lambda _: (403, {"Message": "not authorized to perform"}))
     node.put("sinks/d-lambda", type="lambda", region="eu-west-3", url=url, access_key_id="a", secret_access_key="b")
     account.rule("d_denied", "SELECT * FROM 'd'", {"lambda": {"functionArn": FUNCTION.replace("central-1", "west-3")}})
     account.jobs["d-tonight"] = "SCHEDULED"
 
     assert subjects(account.migrate(code=3)) == {
-        *(f"device d-{name}" for name in ["expired", "mute", "vpc", "leaf"]),
+        *(f"device d-{name}" for name in ["expired", "mute", "vpc", "leaf", "hub", "named"]),
         *("policy d-vpc", "policy d-missing", f"certificate {rejected.id}", "shadow d-large", "shadow d-forbidden"),
         *("template d-hook", "template d-orphan", "rule d_queue", "job d-tonight"),
         *("client-id d-door-*", "rule d_denied", "renewal d-hook"),
@@ -333,3 +336,47 @@ def test_an_unclear_or_unrelated_change_leaves_a_certificate_alone(node):
 
     account.migrate("--overwrite", "certificate", code=3)
     assert node.api("GET", f"certificates/{old.id}")["policies"] == [second]
+
+
+def test_a_change_in_umbel_hides_no_withdrawal(node):
+    account = Account(node, 10)
+    wide, connect = account.policy("h-wide", EVERYTHING), account.policy("h-connect", CONNECT)
+    gateway = account.certificate([account.thing("h-gateway"), account.thing("h-sensor")], [wide, connect])
+    detached, inactive, edited = (account.device(f"h-{name}", wide) for name in ["detached", "inactive", "edited"])
+    account.migrate()
+
+    node.api("DELETE", "devices/h-sensor")
+    gateway.policies = [connect]
+    late = account.certificate(["h-sensor"], [wide])
+    node.api("DELETE", f"certificates/{detached.id}/policies/{wide}")
+    detached.policies.append(account.policy("h-deny", statement("Publish", "topic/secret", "Deny")))
+    node.boto("iot").update_certificate(certificateId=inactive.id, newStatus="INACTIVE")
+    inactive.status = "INACTIVE"
+    node.api("PUT", f"certificates/{edited.id}/inline-policies/h-own", account.policies[connect])
+    edited.policies.append(account.policy("h-own", EVERYTHING))
+    summary = account.migrate(code=3)
+    assert node.api("GET", f"certificates/{gateway.id}")["policies"] == [connect]
+    assert "device h-gateway" not in subjects(summary)
+    assert any("h-own was edited in Umbel" in line for line in summary["problems"])
+
+    inactive.status = "ACTIVE"
+    assert subjects(account.migrate(code=3)) >= {f"certificate {one.id}" for one in [detached, late]}
+    assert node.connect("h-inactive", inactive).code != 0
+
+
+def test_an_operator_cannot_import_an_inline_policy(node):
+    account = Account(node, 11)
+    inline = {"o-own": json.dumps(account.policies[account.policy("o-own", CONNECT)])}
+    new = account.certificate([], [])
+    node.put("users/otto", roles=["operator"])
+    _, token = node.token("otto", user="otto", aws=False)
+
+    common = {"pem": new.pem, "status": "active"}
+    plain = {"certificate": common | {"policies": ["o-own"], "inline_policies": inline}}
+    action = {"certificate": common | {"status": "Active", "things": [], "policies": inline}}
+    item = {"key": {"kind": "certificate", "name": new.id}, "action": action}
+    run = {"source": {"region": account.region, "endpoint": account.url}, "dry_run": False, "overwrite": []}
+    for body in [{"items": [plain]}, {"items": [item], "run": run}]:
+        url = "http://127.0.0.1:8080/api/v1/imports/aws"
+        response = requests.post(url, json=body, headers={"Authorization": f"Bearer {token}"})
+        assert "permission to write policies" in response.text

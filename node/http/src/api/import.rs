@@ -4,6 +4,8 @@ use axum::{Extension, Json, extract::State};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use umbel_core::{
+    access::{AccessScope, Area, Verb},
+    catalog::Kind,
     import::{Action, Item, Report, Run},
     json,
 };
@@ -19,7 +21,10 @@ use super::{
     openapi::problems::ChangeErrors,
     routes::{Route, routes},
 };
-use crate::{audit::Change, problem::Problem};
+use crate::{
+    audit::Change,
+    problem::{self, Problem},
+};
 
 pub(super) fn routes() -> Vec<Route> {
     routes![store]
@@ -70,6 +75,13 @@ async fn store(
     let services = &context.services;
     Grantor::new(services, &caller.rights).check_registration_without_ca()?;
     let Some(run) = &batch.run else {
+        let scope = caller
+            .rights
+            .scope(Area::Catalog(Kind::Policy), Verb::Write);
+        if scope != AccessScope::Everything && batch.items.iter().any(has_inline_policy) {
+            let detail = "an inline policy needs the permission to write policies";
+            return Err(Problem::new(problem::Kind::Forbidden).with_detail(detail));
+        }
         let errors = import::store(services, batch.items, &caller.name).await?;
         return Ok((
             None,
@@ -108,6 +120,12 @@ async fn store(
         reports: Some(reports),
     };
     Ok((Some(Extension(change)), Json(result)))
+}
+
+fn has_inline_policy(item: &Value) -> bool {
+    item.pointer("/certificate/inline_policies")
+        .and_then(Value::as_object)
+        .is_some_and(|policies| !policies.is_empty())
 }
 
 fn audit_label(item: &Item) -> String {

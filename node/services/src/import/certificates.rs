@@ -2,6 +2,8 @@
 
 use umbel_actors::CertificateError;
 use umbel_core::{
+    access::Verb,
+    catalog::Kind,
     certificates::{
         Certificate, CertificateConflict, CertificateId, CertificatePrecondition, ClientIdScope,
         PresentedCertificate, Status, decide_update,
@@ -43,16 +45,29 @@ impl Importer<'_> {
         let local = current.as_ref().map(local_fields);
         let wanted = source_fields(copy);
         self.claim(&mut loaded, local.as_ref(), &wanted)?;
+        let mut is_deactivated_by_user = false;
         if let Some(current) = &current {
             if !loaded.is_stored() && !self.overwrites(key) {
                 Box::pin(self.check_attachments(current, copy)).await?;
                 assume_baseline(&mut loaded.baseline, current, &wanted);
             }
+            is_deactivated_by_user = current.status == Status::Inactive
+                && !loaded.baseline.matches(&local_fields(current), STATUS);
             protect_withdrawals(&mut loaded.baseline, current, copy);
         }
         let mut report = merge(&mut loaded, local.as_ref(), &wanted);
+        if is_deactivated_by_user && copy.status == Status::Inactive {
+            // The deactivation remains a change in Umbel, so the source cannot undo it later.
+            let active = Fields::from([(STATUS.to_owned(), Status::Active.to_string())]);
+            loaded.baseline.set(&active, STATUS);
+        }
 
         let next = self.with_fields(parsed, &report.fields)?;
+        check_skipped_things(current.as_ref(), &next, &copy.skipped_things)?;
+        if writes_inline_policy(current.as_ref(), &next) {
+            self.require(Kind::Policy, Verb::Write)?;
+        }
+
         report.unusable = self.unusable_reason(&next);
         let is_imported = current
             .as_ref()
@@ -277,6 +292,33 @@ impl Importer<'_> {
     }
 }
 
+/// Fails if a thing that this run has skipped would gain an active certificate.
+fn check_skipped_things(
+    current: Option<&Certificate>,
+    next: &Certificate,
+    skipped: &[String],
+) -> ItemResult<()> {
+    for thing in skipped {
+        let authenticates = |certificate: &Certificate| {
+            certificate.status == Status::Active
+                && certificate
+                    .devices()
+                    .any(|device| device.as_str() == thing.as_str())
+        };
+        if authenticates(next) && !current.is_some_and(authenticates) {
+            let why = format!("its thing {thing} was not imported");
+            return Err(ItemError::Failed(Failure::Skipped(why)));
+        }
+    }
+    Ok(())
+}
+
+fn writes_inline_policy(current: Option<&Certificate>, next: &Certificate) -> bool {
+    next.inline_policies.iter().any(|(name, document)| {
+        current.and_then(|current| current.inline_policies.get(name)) != Some(document)
+    })
+}
+
 /// Replaces the missing baseline of an existing record.
 fn assume_baseline(baseline: &mut Baseline, current: &Certificate, wanted: &Fields) {
     let is_edited = current.revision > 1;
@@ -296,10 +338,13 @@ fn protect_withdrawals(baseline: &mut Baseline, current: &Certificate, copy: &Ce
         baseline.set(&local, STATUS);
     }
 
-    // A user has detached all policies, and a new one must not restore access.
+    // A user has detached all policies, and a new one must not restore access. It could also be a `Deny`,
+    // so a baseline that matches neither side reports it as a conflict.
     if names_in(&local, POLICY).next().is_none() && baseline.has_any(POLICY) {
         for name in wanted.keys().filter(|name| name.starts_with(POLICY)) {
-            baseline.set(&wanted, name);
+            if !baseline.matches(&wanted, name) {
+                baseline.set(&Fields::from([(name.clone(), "withheld".to_owned())]), name);
+            }
         }
     }
 }
@@ -327,6 +372,7 @@ fn local_fields(certificate: &Certificate) -> Fields {
         pem: String::new(),
         status: certificate.status,
         things: certificate.devices().map(ToString::to_string).collect(),
+        skipped_things: Vec::new(),
         policies: policies.collect(),
     })
 }

@@ -210,7 +210,7 @@ impl Importer<'_> {
         }
     }
 
-    fn require(&self, kind: Kind, verb: access::Verb) -> Result<(), ServiceError> {
+    pub(super) fn require(&self, kind: Kind, verb: access::Verb) -> Result<(), ServiceError> {
         if self.caller.rights.scope(Area::Catalog(kind), verb) == AccessScope::Everything {
             return Ok(());
         }

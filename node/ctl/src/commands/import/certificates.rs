@@ -7,7 +7,7 @@ use serde_json::Value;
 use umbel_core::{
     certificates::{INLINE_POLICY_BYTES_MAX, Status},
     ids::Name,
-    import::{Action, CERTIFICATE, CertificateCopy, Failure, Key, Report, THING},
+    import::{Action, CERTIFICATE, CertificateCopy, Failure, Key, Report, THING, names_in},
     policy::{ImportedPolicy, check_inline_policy},
 };
 use umbel_pki::CertificateIdentity;
@@ -29,6 +29,17 @@ pub(super) struct SourceCertificate {
     pub(super) status: Status,
     pub(super) things: Vec<String>,
     pub(super) policies: Vec<String>,
+}
+
+impl SourceCertificate {
+    pub(super) fn common_name(&self) -> Option<String> {
+        let der = CertificateDer::from_pem_slice(self.pem.as_bytes()).ok()?;
+        Some(
+            CertificateIdentity::from_certificate(&der)
+                .ok()?
+                .common_name,
+        )
+    }
 }
 
 impl Import {
@@ -75,11 +86,27 @@ impl Import {
             }
             if let Ok(certificate) = certificate {
                 self.predict_connects(&key, certificate, &report)?;
+                self.list_inline_edits(&key, &report)?;
             }
             self.record(key, report, Entry::Imported)?;
         }
         for (key, report) in self.submit(withdrawals).await? {
             self.list_findings(&key, &report)?;
+        }
+        Ok(())
+    }
+
+    /// A policy moves to the catalog when it gets a second certificate, which then lacks the edits of the inline copy.
+    fn list_inline_edits(&mut self, key: &Key, report: &Report) -> Outcome {
+        for (name, document) in names_in(&report.fields, POLICY) {
+            if !document.is_empty()
+                && matches!(self.state.get(POLICY, name), Some(Entry::Policy(_)))
+            {
+                let detail = format!(
+                    "its inline policy {name} was edited in Umbel, but other certificates get the source's version: make the same edit in the source, and use --overwrite"
+                );
+                self.problem(key, &detail)?;
+            }
         }
         Ok(())
     }
@@ -156,6 +183,12 @@ impl Import {
             .map_err(|_missing| Failure::Skipped("the source has no PEM text of it".to_owned()))?;
         CertificateIdentity::from_certificate(&der).map_err(Failure::rejected)?;
 
+        // A skipped thing must not keep the source's changes from an earlier copy.
+        let is_skipped =
+            |name: &str| matches!(self.state.dependency(THING, name), Err(Failure::Skipped(_)));
+        let mut skipped_things = certificate.things.clone();
+        skipped_things.retain(|name| certificate.status == Status::Active && is_skipped(name));
+
         let mut failures = Vec::new();
         let mut is_imported = |kind: &str, name: &str| match self.state.dependency(kind, name) {
             Ok(_) => true,
@@ -167,7 +200,7 @@ impl Import {
         let things = certificate
             .things
             .iter()
-            .filter(|name| is_imported(THING, name))
+            .filter(|name| skipped_things.contains(name) || is_imported(THING, name))
             .cloned()
             .collect();
         let mut policies = BTreeMap::new();
@@ -192,6 +225,7 @@ impl Import {
             pem: certificate.pem.clone(),
             status: certificate.status,
             things,
+            skipped_things,
             policies,
         }))
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use umbel_core::{
     certificates::Status,
     ids::DeviceId,
@@ -16,6 +16,7 @@ use super::{Import, Outcome, POLICY, at, certificates::SourceCertificate, state:
 const DEVICE: &str = "device";
 /// The journal's kind for the wildcard client IDs of certificates that are attached to things.
 const PATTERN: &str = "client-id";
+const COMMON_NAME: &str = "${iot:Certificate.Subject.CommonName}";
 
 impl Import {
     pub(super) fn predict_connects(
@@ -31,7 +32,9 @@ impl Import {
             Some(why) => Entry::Failed(Failure::Skipped(format!("{key}: {why}"))),
         };
         for thing in &certificate.things {
-            let obstacle = self.obstacle(report, Some(thing));
+            let obstacle = self
+                .obstacle(report, Some(thing))
+                .or_else(|| self.client_id_obstacle(certificate, report, thing));
             if let Some(why) = obstacle
                 .as_ref()
                 .filter(|_| is_active && report.failure.is_none())
@@ -94,6 +97,45 @@ impl Import {
         let policy = Policy::merge(documents.into_iter().flat_map(Policy::parse));
         let thing = thing.and_then(|thing| DeviceId::parse(thing).ok());
         (!policy.can_connect(thing.as_ref())).then(|| "no policy allows iot:Connect".to_owned())
+    }
+
+    /// Detects policies that allow only the names of other things. Unlike AWS, Umbel rejects those client IDs.
+    fn client_id_obstacle(
+        &self,
+        certificate: &SourceCertificate,
+        report: &Report,
+        thing: &str,
+    ) -> Option<String> {
+        let is_other = |name: &String| {
+            !certificate.things.contains(name) && self.state.get(THING, name).is_some()
+        };
+        let common_name = certificate.common_name().filter(is_other);
+        let replacement = common_name.as_deref().unwrap_or(COMMON_NAME);
+        let mut documents: Vec<String> = self
+            .documents(&report.fields, Some(thing))?
+            .into_iter()
+            .map(|document| document.replace(COMMON_NAME, replacement))
+            .collect();
+        let others: Vec<String> = documents
+            .iter()
+            .map(String::as_str)
+            .flat_map(allowed_client_ids)
+            .filter(is_other)
+            .collect();
+        let example = others.first()?;
+
+        for other in &others {
+            let resource = format!("client/{other}");
+            let deny = json!({"Effect": "Deny", "Action": "iot:Connect", "Resource": resource});
+            documents.push(json!({"Version": "2012-10-17", "Statement": [deny]}).to_string());
+        }
+        let policy = Policy::merge(documents.iter().map(String::as_str).flat_map(Policy::parse));
+        let device = DeviceId::parse(thing).ok()?;
+        (!policy.can_connect(Some(&device))).then(|| {
+            format!(
+                "its policies allow only the client IDs of other things: attach it to {example}"
+            )
+        })
     }
 
     /// Returns the policies of a certificate and of its thing's groups, or `None` if a user has attached one that the source lacks.

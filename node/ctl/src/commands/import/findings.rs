@@ -11,7 +11,25 @@ use crate::commands::{
     stdout_output,
 };
 
+/// A longer interruption is a problem.
+const PAUSE_MINUTES_MAX: u64 = 60;
+
 impl Import {
+    pub(super) fn list_interruption(&mut self) -> Outcome {
+        if !self.state.is_resumed {
+            return Ok(());
+        }
+        let key = Key::new("import", "resumed");
+        let minutes = self.state.position.paused_seconds.div_ceil(60);
+        let detail = format!(
+            "it paused for {minutes} minute(s), and lacks later changes to the items that it had already copied: import again before the cut-over"
+        );
+        if minutes > PAUSE_MINUTES_MAX {
+            return self.problem(&key, &detail);
+        }
+        self.warning(&key, &detail)
+    }
+
     pub(super) fn problem(&mut self, key: &Key, detail: &str) -> Outcome {
         if key.is_selected_by(&self.options.ignore) {
             return self.warning(key, detail);

@@ -190,10 +190,14 @@ async fn import(args: &AwsArgs, style: Style) -> Outcome<CommandOutput> {
     };
 
     import.run_steps().await.map_err(|error| {
-        CommandError::Incomplete(format!(
-            "{error}\nRun the command again to resume, or add --restart."
-        ))
+        let advice = if matches!(error, CommandError::Refused { status: 403, .. }) {
+            "Check the credentials and their permissions, then run the command again to resume."
+        } else {
+            "Run the command again to resume, or add --restart."
+        };
+        CommandError::Incomplete(format!("{error}\n{advice}"))
     })?;
+    import.list_interruption()?;
     import.state.finish().map_err(state_error)?;
     import.summary(style)
 }

@@ -130,8 +130,10 @@ impl Import {
         }
         let document = self.source.describe(GET_POLICY, name).await?;
         let parse = |text: &str| serde_json::from_str::<Value>(text).ok();
-        Ok(policy::import(string(&document, ""))
-            .is_ok_and(|policy| parse(&policy.document) == parse(stored)))
+        Ok(
+            policy::import(string(&document, ""), self.run.source.arn_scope())
+                .is_ok_and(|policy| parse(&policy.document) == parse(stored)),
+        )
     }
 
     /// Frees a catalog that an earlier import has filled with a policy per device.
@@ -210,9 +212,10 @@ impl Import {
         names: &[String],
     ) -> Outcome<Vec<Result<ImportedPolicy, Failure>>> {
         let documents = read_each(names, |name| self.source.describe(GET_POLICY, name)).await?;
-        let policies = documents
-            .into_iter()
-            .map(|document| policy::import(string(&document?, "")).map_err(Failure::rejected));
+        let policies = documents.into_iter().map(|document| {
+            policy::import(string(&document?, ""), self.run.source.arn_scope())
+                .map_err(Failure::rejected)
+        });
         Ok(policies.collect())
     }
 

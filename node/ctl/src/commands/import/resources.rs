@@ -201,6 +201,7 @@ impl Import {
                     &inline
                         .as_str()
                         .map_or_else(|| inline.to_string(), str::to_owned),
+                    self.run.source.arn_scope(),
                 )
                 && !(imported.warnings.is_empty() && imported.problems.is_empty())
             {

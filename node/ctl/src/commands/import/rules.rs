@@ -161,11 +161,17 @@ impl RuleOptions {
         let originals = listed.chain(payload.get("errorAction"));
         for (action, original) in aws::actions(&spec).zip(originals) {
             if let Some(sink) = sinks.iter().find(|(sink, _)| action["sink"] == *sink) {
-                plan.check_format(original, sink, self.replacement(name, original).is_some());
+                let is_mapped = self.replacement(name, original).is_some();
+                plan.check_format(original, sink, is_mapped);
+                if !is_mapped {
+                    plan.check_function(original, sink, &sinks);
+                }
+                plan.check_queue(action, sink);
                 plan.check_settings(original, sink);
                 plan.check_delivery(filter, sink);
             }
         }
+        plan.check_error_action(&spec);
         if aws::may_need_any_device(&spec) {
             plan.problems.push("the payload chooses the device: set `any_device: true` if publishers name devices that their policy does not cover".to_owned());
         }
@@ -223,6 +229,41 @@ impl RulePlan {
             ));
         } else if matches!(kind, "http" | "kafka") && sink["format"] != "plain" {
             self.problems.push(format!("the sink `{name}` wraps the result, unlike AWS: set `format: plain`, or confirm the sink with --map-action"));
+        }
+    }
+
+    /// A sink may have the name of a function by accident.
+    fn check_function(&mut self, action: &Value, (name, sink): &NamedSink, sinks: &[NamedSink]) {
+        let arn = string(action, "/lambda/functionArn");
+        // Another Umbel describes its sink actions as functions of this account.
+        if arn.is_empty() || arn.contains(":000000000000:") || sink["type"] == "lambda" {
+            return;
+        }
+        if sink["format"] != "plain" || sinks.iter().any(|(_, spec)| spec["type"] == "lambda") {
+            self.problems.push(format!("the sink `{name}` gets the results instead of the function with that name: choose the sink with --map-action"));
+        }
+    }
+
+    fn check_queue(&mut self, action: &Value, (name, sink): &NamedSink) {
+        if sink["type"] != "sqs" {
+            return;
+        }
+        let queue = at(action, "/resource")
+            .as_str()
+            .unwrap_or_else(|| string(sink, "/resource"));
+        if matches!(queue.rsplit_once('.'), Some((_, "fifo"))) {
+            self.problems.push(format!(
+                "the sink `{name}` cannot write to the FIFO queue {queue}: use a standard queue"
+            ));
+        } else {
+            self.warnings.push(format!("the import cannot verify the permission of the sink `{name}`: check that it has sqs:SendMessage for {queue}"));
+        }
+    }
+
+    fn check_error_action(&mut self, spec: &Value) {
+        let mut actions = at(spec, "/actions").as_array().into_iter().flatten();
+        if !at(spec, "/error_action").is_null() && actions.any(|action| action["type"] == "sink") {
+            self.warnings.push("unlike on AWS, `errorAction` does not run when a destination rejects a result: watch the dead letters of the sink".to_owned());
         }
     }
 
@@ -308,7 +349,15 @@ mod tests {
             let plan = plan(name, "SELECT *", &json!({"dynamoDBv2": {}})).unwrap();
             assert_eq!(plan.spec["actions"][0]["sink"], "hook");
             assert_eq!(plan.spec["error_action"]["sink"].as_str(), error_sink);
-            assert_eq!((plan.problems.len(), plan.warnings.len()), (0, 2));
+            let has_error_warning = plan
+                .warnings
+                .iter()
+                .any(|line| line.contains("errorAction"));
+            assert_eq!(has_error_warning, error_sink.is_some());
+            assert_eq!(
+                (plan.problems.len(), plan.warnings.len()),
+                (0, 2 + usize::from(has_error_warning))
+            );
         }
         assert!(
             plan("r", "SELECT *", &json!({"s3": {}}))
@@ -340,6 +389,23 @@ mod tests {
             let mut plan = RulePlan::default();
             plan.check_settings(&action, &sink);
             assert_eq!(plan.problems.len(), count, "{action}");
+        }
+    }
+
+    #[test]
+    fn a_sink_that_only_shares_the_name_of_a_function_is_a_problem() {
+        let action = json!({"lambda": {"functionArn": "arn:aws:lambda:us-east-1:1:function:hook"}});
+        let problems = plan("r", "SELECT *", &action).unwrap().problems;
+        assert!(problems[0].contains("instead of the function"));
+    }
+
+    #[test]
+    fn a_fifo_queue_is_a_problem_and_an_unverified_one_a_warning() {
+        let sink = ("queues".to_owned(), json!({"type": "sqs"}));
+        for (queue, counts) in [("a.fifo", (1, 0)), ("fifo", (0, 1))] {
+            let mut plan = RulePlan::default();
+            plan.check_queue(&json!({"resource": queue}), &sink);
+            assert_eq!((plan.problems.len(), plan.warnings.len()), counts);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use umbel_core::import::{Failure, Key};
 
-use crate::terminal::escape_text;
+use crate::{clock, terminal::escape_text};
 
 /// The summary repeats this many lines of a list.
 const LINES_SHOWN: usize = 100;
@@ -19,6 +19,10 @@ const LINES_SHOWN: usize = 100;
 pub(super) struct Position {
     /// The source, the destination and the options.
     run: String,
+    /// Unix time in seconds.
+    saved_at: u64,
+    /// The total length of all interruptions.
+    pub(super) paused_seconds: u64,
     /// The index of the current step.
     pub(super) step: usize,
     pub(super) cursor: Option<String>,
@@ -125,7 +129,9 @@ impl State {
                 .zip(&sizes)
                 .all(|(saved, size)| saved <= size)
         {
+            let pause = clock::now().seconds().saturating_sub(saved.saved_at);
             state.position = saved;
+            state.position.paused_seconds += pause;
             state.is_resumed = true;
         }
         for (file, bytes) in state.files().into_iter().zip(state.position.file_bytes) {
@@ -203,6 +209,7 @@ impl State {
 
     pub(super) fn save(&mut self) -> io::Result<()> {
         self.position.file_bytes = self.file_bytes()?;
+        self.position.saved_at = clock::now().seconds();
         let temporary = self.position_path.with_extension("new");
         fs::write(&temporary, serde_json::to_vec(&self.position)?)?;
         fs::rename(temporary, &self.position_path)
