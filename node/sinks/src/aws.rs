@@ -42,6 +42,16 @@ pub(crate) fn with_resource(
     Ok(message)
 }
 
+/// Returns the function or queue that [`with_resource`] attached.
+pub(crate) fn resource_of(record: &Record) -> Option<&str> {
+    let Body::Message(message) = &record.body else {
+        return None;
+    };
+    let mut properties = message.properties.iter().flat_map(|all| &all.user);
+    let (_, resource) = properties.find(|(name, _)| name == RESOURCE_PROPERTY)?;
+    Some(resource.as_str())
+}
+
 fn select_resource<'a>(
     target: &'a AwsTarget,
     of_action: Option<&'a str>,
@@ -67,9 +77,7 @@ impl RequestBuilder<'_> {
         let Body::Message(message) = &record.body else {
             return Err("this sink delivers only the results of rules".to_owned());
         };
-        let mut properties = message.properties.iter().flat_map(|all| &all.user);
-        let stored = properties.find(|(name, _)| name == RESOURCE_PROPERTY);
-        let resource = select_resource(self.target, stored.map(|(_, value)| value.as_str()))?;
+        let resource = select_resource(self.target, resource_of(record))?;
 
         match self.target.service {
             AwsService::Lambda => self.invoke(resource, "Event", message.payload.clone()),
@@ -219,6 +227,21 @@ impl AwsError {
     }
 }
 
+/// Returns the cause of an error response, with AWS's error code. Omits the rest of the body,
+/// which can quote the payload.
+pub(crate) fn describe_error(response: &WebResponse) -> String {
+    let error = AwsError::of(response);
+    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    body.get("__type")
+        .and_then(Value::as_str)
+        .and_then(|name| name.rsplit('#').next())
+        .filter(|code| {
+            code.bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
+        })
+        .map_or_else(|| error.to_string(), |code| format!("{code}, {error}"))
+}
+
 /// Evaluates the response to [`RequestBuilder::test`]. AWS checks the signature before the resource.
 pub(crate) fn test_result(target: &AwsTarget, response: &WebResponse) -> Result<String, String> {
     let error = AwsError::of(response);
@@ -230,8 +253,9 @@ pub(crate) fn test_result(target: &AwsTarget, response: &WebResponse) -> Result<
         Ok("AWS accepted the credentials".to_owned())
     } else {
         Err(format!(
-            "the endpoint answered {} ({error})",
-            response.status
+            "the endpoint answered {} ({})",
+            response.status,
+            describe_error(response)
         ))
     }
 }
@@ -285,6 +309,18 @@ mod tests {
                 "{body}"
             );
         }
+    }
+
+    #[test]
+    fn an_error_shows_the_code_of_aws_without_its_message() {
+        let response = WebResponse {
+            status: StatusCode::BAD_REQUEST,
+            retry_after: None,
+            etag: None,
+            body: r#"{"__type":"com.amazonaws.sqs#KmsDisabled","message":"private"}"#.into(),
+            is_cut: false,
+        };
+        assert_eq!(describe_error(&response), "KmsDisabled, the request failed");
     }
 
     #[test]

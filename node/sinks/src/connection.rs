@@ -15,7 +15,7 @@ use umbel_core::{
 use umbel_web::{client_config, webhook::SigningKey};
 
 use crate::{
-    bridge,
+    aws, bridge,
     host::{DecryptedSink, Host},
     kafka, postgres,
     queue::Queue,
@@ -63,6 +63,16 @@ pub(crate) struct FailureHistory {
 }
 
 impl InFlightRecord {
+    /// Records keep their order only within one function or queue.
+    pub(crate) fn ordering_key(&self) -> String {
+        let mut key = self.record.key();
+        if let Some(resource) = aws::resource_of(&self.record) {
+            key.push('\0');
+            key.push_str(resource);
+        }
+        key
+    }
+
     /// Counts a failure that this record may have caused.
     pub(crate) fn record_failure(&mut self, why: &str, attempts: u32) {
         self.failures = self.failures.saturating_add(1);
@@ -117,6 +127,10 @@ pub(crate) trait Connection: Send {
     /// cost per request.
     fn linger(&self) -> Duration {
         Duration::ZERO
+    }
+    /// Returns whether some records can succeed while the destination of others fails.
+    fn has_independent_destinations(&self) -> bool {
+        false
     }
     /// Sends records in order, and sets the outcome of each one that completes.
     fn send<'a>(

@@ -30,7 +30,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_mins(5);
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Number of consecutive rejections after which the sink counts as failing.
 const REFUSALS_MAX: u32 = 10;
-/// Number of batches to search for a probe while a suspect record blocks the spool.
+/// Number of batches to read ahead while a failing record blocks the spool.
 const LOOKAHEAD: u8 = 16;
 const BATCH_BYTES: u64 = 1 << 20;
 /// Age at which a record is marked late: its device may have reconnected to another node, whose
@@ -85,7 +85,7 @@ impl Delivery {
         let (name, queue, seed) = (self.name.clone(), Arc::clone(&self.queue), self.run);
         let inbound = async {
             if !target.inbound.is_empty() {
-                Box::pin(bridge::receive(&name, &queue, seed)).await;
+                Box::pin(bridge::receive(&name, &queue, &target.inbound, seed)).await;
             }
         };
         let outbound = async {
@@ -124,6 +124,9 @@ impl Delivery {
             // as lost.
             let first = self.queue.first().await?;
             batch.items.retain(|item| item.number >= first);
+        }
+        if self.batch.is_some() && connection.has_independent_destinations() {
+            self.read_ahead(connection.batch_max()).await?;
         }
         loop {
             if self.batch.is_none() {
@@ -191,6 +194,19 @@ impl Delivery {
         }))
     }
 
+    /// Adds later records to a blocked batch.
+    async fn read_ahead(&mut self, batch_max: usize) -> Result<(), String> {
+        let records_max = batch_max * usize::from(LOOKAHEAD);
+        let more = self
+            .read(records_max, BATCH_BYTES * u64::from(LOOKAHEAD))
+            .await?;
+        if let (Some(batch), Some(more)) = (&mut self.batch, more) {
+            batch.items.extend(more.items);
+            (batch.end, batch.next) = (more.end, more.next);
+        }
+        Ok(())
+    }
+
     /// Sends the rest of the batch, and commits it once every record has an outcome.
     async fn send(&mut self, connection: &mut dyn Connection) -> Result<(), SendError> {
         let Some(batch) = &mut self.batch else {
@@ -209,17 +225,10 @@ impl Delivery {
             return Ok(());
         }
         let mut connection = Box::pin(connect(&self.name, &self.queue)).await?;
-        let records_max = connection.batch_max() * usize::from(LOOKAHEAD);
-        let more = self
-            .read(records_max, BATCH_BYTES * u64::from(LOOKAHEAD))
-            .await?;
+        self.read_ahead(connection.batch_max()).await?;
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
-        if let Some(more) = more {
-            batch.items.extend(more.items);
-            (batch.end, batch.next) = (more.end, more.next);
-        }
         let suspect = batch.items.iter().position(InFlightRecord::is_exhausted);
         let others = (0..batch.items.len()).filter(|at| Some(*at) != suspect);
         let Some(at) = others.cycle().nth(self.probes % batch.items.len().max(1)) else {
@@ -233,8 +242,8 @@ impl Delivery {
         prepare(std::slice::from_mut(probe), self.run, &self.queue);
         let sent = connection.send(std::slice::from_mut(probe)).await;
         if probe.outcome == Some(Outcome::Delivered) {
-            let key = probe.record.key();
-            for item in earlier.iter_mut().filter(|item| item.record.key() == key) {
+            let key = probe.ordering_key();
+            for item in earlier.iter_mut().filter(|item| item.ordering_key() == key) {
                 item.record.is_late = true;
                 probe.is_ahead = true;
             }
@@ -306,8 +315,8 @@ fn resolve_probes(items: &mut [InFlightRecord]) {
         let (earlier, [probe, ..]) = items.split_at_mut(at) else {
             continue;
         };
-        let key = probe.record.key();
-        let same = earlier.iter().filter(|item| item.record.key() == key);
+        let key = probe.ordering_key();
+        let same = earlier.iter().filter(|item| item.ordering_key() == key);
         let mut outcomes = same.map(|item| item.outcome.as_ref());
         if outcomes
             .clone()

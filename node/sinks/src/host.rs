@@ -22,6 +22,10 @@ pub trait Host: Send + Sync + 'static {
     /// Publishes a message from a bridge. Messages keep the order in which these futures are first
     /// polled.
     fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>>;
+    /// Returns the retained message of a topic. `None` also means that it cannot be read.
+    fn retained<'a>(&'a self, _topic: &'a str) -> BoxFuture<'a, Option<Message>> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 /// The settings needed to connect a sink.

@@ -4,7 +4,6 @@ pub(crate) mod handover;
 pub(crate) mod receipt;
 
 use std::{
-    collections::BTreeMap,
     io,
     ops::Range,
     path::{Path, PathBuf},
@@ -21,7 +20,6 @@ use tokio::{
 use umbel_core::{
     sinks::{OverflowPolicy, SpoolLimits},
     time::Timestamp,
-    topic::Filter,
 };
 
 use self::receipt::{Flushed, OnReject, Receipt, RecordState};
@@ -47,14 +45,12 @@ const DEAD_LETTER_DIR: &str = "dead";
 
 /// The records of one sink.
 pub(crate) struct Queue {
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) stats: Stats,
     pub(crate) started_at: Timestamp,
     /// The numbers of the records in the spool.
     pub(crate) spooled: Mutex<Range<u64>>,
-    /// The last filters of each inbound connection of a bridge. They outlive a change of the sink.
-    pub(crate) inbound_filters: Mutex<BTreeMap<usize, Vec<Filter>>>,
     limits: Mutex<SpoolLimits>,
     pending: Mutex<Pending>,
     has_pending: Notify,
@@ -104,7 +100,6 @@ impl Queue {
             dir: dir.to_owned(),
             started_at: host.now(),
             spooled: Mutex::default(),
-            inbound_filters: Mutex::default(),
             host,
             stats,
             limits: Mutex::new(limits),

@@ -38,6 +38,9 @@ const BOUNDS: ResponseLimits = ResponseLimits {
     time: Duration::from_secs(15),
 };
 
+/// Records that are sent sequentially, by function or queue.
+type Lane<'a> = BTreeMap<Option<String>, Vec<&'a mut InFlightRecord>>;
+
 /// An HTTP endpoint.
 pub(crate) struct Endpoint {
     target: Webhook,
@@ -65,6 +68,17 @@ impl Endpoint {
             target,
             host,
         })
+    }
+
+    /// A failure stops only the records of the same function or queue.
+    async fn send_lane(&self, mut lane: Lane<'_>) -> Vec<SendError> {
+        let mut failures = Vec::new();
+        while let Some((_, items)) = lane.pop_first() {
+            if let Err(failure) = self.send_in_order(items).await {
+                failures.push(failure);
+            }
+        }
+        failures
     }
 
     /// Sends records in order, and stops at the first one that needs a retry.
@@ -124,7 +138,10 @@ impl Endpoint {
         let (class, cause) = match self.target.aws() {
             Some(target) => {
                 let error = AwsError::of(response);
-                (error.class(target), format!(" ({error})"))
+                (
+                    error.class(target),
+                    format!(" ({})", aws::describe_error(response)),
+                )
             },
             None => (ErrorClass::from_http(response.status), String::new()),
         };
@@ -228,21 +245,29 @@ impl Connection for Endpoint {
         256
     }
 
+    fn has_independent_destinations(&self) -> bool {
+        self.target
+            .aws()
+            .is_some_and(|target| target.resource.is_none())
+    }
+
     fn send<'a>(
         &'a mut self,
         items: &'a mut [InFlightRecord],
     ) -> BoxFuture<'a, Result<(), SendError>> {
         let count = self.target.aws().map_or(LANES, |_| AWS_LANES);
-        let mut lanes = BTreeMap::<u64, Vec<_>>::new();
+        let mut lanes = BTreeMap::<u64, Lane<'_>>::new();
         for item in items {
             let mut hasher = DefaultHasher::new();
-            item.record.key().hash(&mut hasher);
-            lanes.entry(hasher.finish() % count).or_default().push(item);
+            item.ordering_key().hash(&mut hasher);
+            let lane = lanes.entry(hasher.finish() % count).or_default();
+            let resource = aws::resource_of(&item.record).map(str::to_owned);
+            lane.entry(resource).or_default().push(item);
         }
         let this = &*self;
-        let sent = join_all(lanes.into_values().map(|lane| this.send_in_order(lane)));
+        let sent = join_all(lanes.into_values().map(|lane| this.send_lane(lane)));
         Box::pin(async move {
-            let failures = sent.await.into_iter().filter_map(Result::err);
+            let failures = sent.await.into_iter().flatten();
             failures
                 .max_by_key(|failure| failure.retry_after)
                 .map_or(Ok(()), Err)

@@ -35,6 +35,9 @@ def aws():
         # moto needs Docker to invoke a function.
         if "/functions/" not in call.path:
             return moto(environment, respond)
+        if "throttled" in call.path:
+            respond("429 Too Many Requests", [])
+            return [b"{}"]
         exists = "alarm" in call.path
         respond("202 Accepted" if exists else "404 Not Found", [])
         return [b"" if exists else b'{"Type":"User","Message":"Function not found"}']
@@ -87,10 +90,26 @@ def run_rule(node, aws, service, actions):
 def test_a_function_gets_the_result_although_another_one_is_deleted(node, aws):
     status = run_rule(node, aws, "lambda", [{"functionArn": FUNCTION + name} for name in ("deleted", "alarm:live")])
     assert (status["delivered"], status["retries"]) == (1, 0)
+    # The two calls are concurrent.
+    aws.calls.sort(key=lambda call: "alarm" in call.path)
     event = b'{"celsius":180}'
     check_last_call(
         aws, "lambda", "Invoke", FunctionName=FUNCTION + "alarm:live", InvocationType="Event", Payload=event
     )
+
+
+def test_a_function_gets_results_while_another_one_is_throttled(node, aws):
+    sink = "sinks/to-lambda"
+    node.put(sink, type="lambda", region=REGION, url=aws.url, **KEYS)
+    assert node.api("POST", f"{sink}/test")["ok"]
+    actions = [{"lambda": {"functionArn": FUNCTION + name}} for name in ("throttled", "alarm")]
+    payload = {"sql": "SELECT * FROM 'ovens/+'", "actions": actions}
+    node.boto("iot").create_topic_rule(ruleName="to_aws", topicRulePayload=payload)
+    for count in (1, 2):
+        node.boto("iot-data").publish(topic="ovens/1", qos=1, payload=b'{"celsius":180}')
+        eventually(lambda count=count: sum("alarm" in call.path for call in aws.calls) == count)
+    node.api("DELETE", "rules/to_aws")
+    node.api("DELETE", sink)
 
 
 def test_a_queue_gets_the_result_as_text_or_base64(node, aws):

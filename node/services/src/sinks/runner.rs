@@ -228,6 +228,13 @@ impl Host for SinkHost {
         owner.is_some_and(|owner| owner.node == self.me)
     }
 
+    fn retained<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Option<Message>> {
+        Box::pin(async move {
+            let broker = self.broker.upgrade()?;
+            broker.retained_get(topic).await.ok().flatten()
+        })
+    }
+
     fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>> {
         Box::pin(async move {
             let broker = self.broker.upgrade();

@@ -182,6 +182,7 @@ impl Client {
     pub(super) fn subscribe<'a>(
         &self,
         filters: impl Iterator<Item = &'a str>,
+        replay: &RetainForwardRule,
     ) -> Result<(), String> {
         match self {
             Self::V311(client) => {
@@ -195,7 +196,7 @@ impl Client {
             Self::V5(client) => {
                 let filters = filters.map(|filter| Filter {
                     preserve_retain: true,
-                    retain_forward_rule: RetainForwardRule::OnNewSubscribe,
+                    retain_forward_rule: replay.clone(),
                     ..Filter::new(filter, QoS::AtLeastOnce)
                 });
                 client

@@ -4,6 +4,9 @@
 //! locally. The remote broker therefore queues messages while no node is connected, and two nodes
 //! that both consider themselves the receiver get no duplicates.
 
+mod history;
+mod retained;
+
 use std::{
     convert::Infallible,
     pin::pin,
@@ -18,7 +21,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, future::select_all, stream};
 use rumqttc::v5::mqttbytes::{
     QoS,
-    v5::{Publish, SubscribeReasonCode},
+    v5::{Publish, RetainForwardRule, SubscribeReasonCode},
 };
 use tokio::{
     sync::{Mutex, mpsc, watch},
@@ -31,6 +34,10 @@ use umbel_core::{
     topic::{Filter, device_scope, mix},
 };
 
+use self::{
+    history::{FilterHistory, load_filters, store_filters},
+    retained::{Disposition, RetainedTopics, is_stored},
+};
 use super::{
     PUBLISHER_PREFIX, VIA,
     client::{Client, ConnectError, Event, Events, Options, PACKET_BYTES_MAX},
@@ -52,7 +59,12 @@ const DELAY_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Receives messages whenever this node is the designated receiver. Never returns.
-pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
+pub(crate) async fn receive(sink: &Name, queue: &Queue, mappings: &[Mapping], seed: u64) {
+    // This node may take over the remote sessions after the next edit.
+    if !queue.host.runs_inbound_bridges() {
+        store_filters(queue, subscription_groups(mappings)).await;
+    }
+
     let turn = async |is_wanted: bool| {
         while queue.host.runs_inbound_bridges() != is_wanted {
             sleep(ROLE_POLL_INTERVAL).await;
@@ -91,8 +103,11 @@ struct Session<'a> {
     target: &'a Bridge,
     cluster: &'a str,
     filters: &'a [Filter],
-    /// The filters of earlier connections, which take the messages that this one also receives.
-    earlier: &'a [Vec<Filter>],
+    /// The position of `filters` in `groups`.
+    index: usize,
+    groups: &'a [Vec<Filter>],
+    /// Ends with `groups`.
+    history: &'a FilterHistory,
     /// The number of the bridge's connections that wait for their SUBACK.
     unconfirmed: &'a AtomicUsize,
     /// The filters of all connections that the broker rejected.
@@ -134,12 +149,16 @@ fn report_shared_connection(queue: &Queue, why: &str) {
 }
 
 /// Returns the filters of each connection. An empty group drains a session that earlier filters needed.
-fn plan_connections(target: &Bridge, queue: &Queue, first: &FirstConnection) -> Vec<Vec<Filter>> {
+fn plan_connections(
+    target: &Bridge,
+    history: &FilterHistory,
+    first: &FirstConnection,
+) -> Vec<Vec<Filter>> {
     let mut groups = subscription_groups(&target.inbound);
     if first.is_evicted.load(Ordering::Relaxed) {
         return vec![groups.concat()];
     }
-    let known = queue.inbound_filters.lock().len();
+    let known = history.connections();
     groups.resize(groups.len().max(known), Vec::new());
     groups
 }
@@ -168,7 +187,8 @@ async fn run_connections(
     if target.inbound.is_empty() {
         return Err("the bridge no longer has `in`".to_owned());
     }
-    let mut groups = plan_connections(&target, queue, first);
+    let mut history = load_filters(queue).await;
+    let mut groups = plan_connections(&target, &history, first);
     let link = connect("in".to_owned()).await?;
     let mut links = vec![link];
     while links.len() < groups.len() {
@@ -185,6 +205,7 @@ async fn run_connections(
         }
     }
     first.has_siblings.store(links.len() > 1, Ordering::Relaxed);
+    history.push(groups.clone());
 
     let unconfirmed = AtomicUsize::new(groups.iter().filter(|group| !group.is_empty()).count());
     let rejected = parking_lot::Mutex::default();
@@ -195,7 +216,9 @@ async fn run_connections(
             target: &target,
             cluster: &cluster,
             filters,
-            earlier: groups.split_at(index).0,
+            index,
+            groups: &groups,
+            history: &history,
             unconfirmed: &unconfirmed,
             rejected: &rejected,
             first,
@@ -211,36 +234,36 @@ async fn run_connections(
 
 impl Session<'_> {
     fn update_subscriptions(&self) -> Result<(), String> {
-        let index = self.earlier.len();
-        let previous = self
-            .queue
-            .inbound_filters
-            .lock()
-            .get(&index)
-            .cloned()
-            .unwrap_or_default();
-        let configured = self.target.inbound.iter().map(|mapping| &mapping.filter);
-        for filter in configured.chain(&previous) {
+        // Umbel retains nothing on reserved topics, so it would apply each replay again.
+        let has_reserved_topics =
+            self.target.inbound.iter().any(|mapping| {
+                mapping.prefix.contains('$') || mapping.filter.as_str().contains('$')
+            });
+        let replay = if has_reserved_topics {
+            RetainForwardRule::OnNewSubscribe
+        } else {
+            RetainForwardRule::OnEverySubscribe
+        };
+        // Subscribe first, so that an edited filter leaves no gap.
+        if !self.filters.is_empty() {
+            self.client
+                .subscribe(self.filters.iter().map(Filter::as_str), &replay)?;
+        }
+
+        let mut known = self.history.filters(self.index);
+        known.extend(self.target.inbound.iter().map(|mapping| &mapping.filter));
+        for filter in known {
             // The persistent session may still have it.
             if !self.filters.contains(filter) {
                 self.client.unsubscribe(filter.as_str())?;
             }
         }
-        if self.filters.is_empty() {
-            return Ok(());
-        }
-
-        self.queue
-            .inbound_filters
-            .lock()
-            .insert(index, self.filters.to_vec());
-        self.client
-            .subscribe(self.filters.iter().map(Filter::as_str))
+        Ok(())
     }
 
     async fn run(self, events: Events) -> Result<Infallible, String> {
         // Until the first SUBACK, this connection may have taken over the first one's session.
-        if !self.earlier.is_empty() {
+        if self.index > 0 {
             let mut confirmed = self.first.is_confirmed.subscribe();
             confirmed
                 .wait_for(|is_confirmed| *is_confirmed)
@@ -264,6 +287,7 @@ impl Session<'_> {
         mut events: Events,
         arrived: mpsc::Sender<Publish>,
     ) -> Result<Infallible, String> {
+        let mut retained = RetainedTopics::new(self.target.version);
         loop {
             let event = events.poll().await.inspect_err(|_| {
                 let first = self.first;
@@ -273,6 +297,17 @@ impl Session<'_> {
             })?;
             if let Event::Received(mut packet) = event {
                 self.discard_if_too_large(&mut packet);
+                let is_repeated = match retained.classify(&mut packet) {
+                    Disposition::Publish => false,
+                    Disposition::Skip => true,
+                    Disposition::SkipIfStored => {
+                        is_stored(self.queue.host.as_ref(), self.message(&packet)).await
+                    },
+                };
+                if is_repeated {
+                    packet.topic = Bytes::new();
+                    self.queue.stats.skipped(1);
+                }
                 arrived
                     .send(*packet)
                     .await
@@ -280,6 +315,10 @@ impl Session<'_> {
             } else if let Event::Subscribed(codes) = event {
                 self.first.is_confirmed.send_replace(true);
                 self.subscribed(&codes);
+                retained.is_subscribed = true;
+                if self.unconfirmed.load(Ordering::Relaxed) == 0 {
+                    store_filters(self.queue, self.granted_filters()).await;
+                }
             }
         }
     }
@@ -296,13 +335,18 @@ impl Session<'_> {
         }
     }
 
-    /// A message that matches none of `filters` was queued before they changed, and has no other copy.
     fn is_duplicate(&self, packet: &Publish) -> bool {
         let topic = str::from_utf8(&packet.topic).unwrap_or_default();
-        let matches = |filter: &Filter| filter.matches(topic);
-        let mut earlier = self.earlier.iter().flatten();
-        earlier.any(|filter| matches(filter) && !self.rejected.lock().contains(filter))
-            && self.filters.iter().any(matches)
+        self.history
+            .is_duplicate(self.index, topic, &self.rejected.lock())
+    }
+
+    fn granted_filters(&self) -> Vec<Vec<Filter>> {
+        let mut groups = self.groups.to_vec();
+        for group in &mut groups {
+            group.retain(|filter| !self.rejected.lock().contains(filter));
+        }
+        groups
     }
 
     /// Handles the SUBACK. Granted filters keep working if another one is rejected.

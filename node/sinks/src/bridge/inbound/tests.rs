@@ -142,6 +142,83 @@ fn open_queue(
     Queue::new(folder, host, stats, SPOOL)
 }
 
+/// Parses filters. `|` separates the connections.
+fn groups(text: &str) -> Vec<Vec<Filter>> {
+    let parse = |filter: &str| Filter::parse(filter, &Limits::default()).unwrap();
+    text.split('|')
+        .map(|group| group.split_whitespace().map(parse).collect())
+        .collect()
+}
+
+#[test]
+fn an_edit_discards_only_messages_that_another_connection_publishes() {
+    for (edited, topic, expected) in [
+        ("+/b|a/+", "a/b", [false, true]),
+        ("+/b +/x|a/+", "a/x", [true, false]),
+        ("+/b +/x|a/#", "a/x", [true, false]),
+        ("+/+", "a/x", [false, false]),
+        ("+/+", "a/b", [false, true]),
+        ("+/+", "c/d", [false, false]),
+        ("a/+", "a/b", [false, true]),
+    ] {
+        let mut history = FilterHistory::default();
+        history.push(groups("+/b|a/+"));
+        history.push(groups(edited));
+        let discarded = [0, 1].map(|index| history.is_duplicate(index, topic, &[]));
+        assert_eq!(discarded, expected, "{edited}: {topic}");
+    }
+}
+
+fn incoming(topic: &str, payload: &'static str, retain: bool) -> Publish {
+    Publish {
+        retain,
+        ..Publish::new(topic, QoS::AtLeastOnce, payload, None)
+    }
+}
+
+#[test]
+fn a_311_message_replaces_or_clears_the_retained_one() {
+    let mut topics = RetainedTopics::new(MqttVersion::V311);
+    assert_eq!(
+        topics.classify(&mut incoming("a", "old", true)),
+        Disposition::SkipIfStored
+    );
+    for (topic, payload, expected) in [("a", "new", true), ("b", "Offline", false), ("c", "", true)]
+    {
+        let mut packet = incoming(topic, payload, false);
+        assert_eq!(topics.classify(&mut packet), Disposition::Publish);
+        assert_eq!(packet.retain, expected, "{topic}");
+    }
+    assert_eq!(
+        topics.classify(&mut incoming("b", "Online", true)),
+        Disposition::Publish
+    );
+}
+
+#[test]
+fn only_an_unchanged_replay_is_skipped() {
+    let mut topics = RetainedTopics::new(MqttVersion::V5);
+    for topic in ["a", "b"] {
+        assert_eq!(
+            topics.classify(&mut incoming(topic, "Offline", true)),
+            Disposition::Publish
+        );
+    }
+    topics.is_subscribed = true;
+    for (topic, payload, expected) in [
+        ("a", "Online", Disposition::Publish),
+        ("b", "Offline", Disposition::Skip),
+        ("c", "400", Disposition::SkipIfStored),
+        ("c", "400", Disposition::Publish),
+    ] {
+        assert_eq!(
+            topics.classify(&mut incoming(topic, payload, true)),
+            expected,
+            "{topic}"
+        );
+    }
+}
+
 async fn accept(listener: &TcpListener) -> TcpStream {
     let (mut socket, _) = listener.accept().await.unwrap();
     next_packet(&mut socket).await;
@@ -176,10 +253,10 @@ async fn the_session_of_a_removed_filter_is_drained() {
     let name: Name = "hub".parse().unwrap();
     let folder = tempfile::tempdir().unwrap();
     let queue = open_queue(&name, &listener, folder.path(), &["t"]);
-    queue
-        .inbound_filters
-        .lock()
-        .extend([(0, Vec::new()), (1, Vec::new())]);
+    // An earlier run of the node stored these filters.
+    FilterHistory::append(folder.path(), groups("u|t"))
+        .await
+        .unwrap();
     let broker = async {
         let mut first = accept(&listener).await;
         let mut second = accept(&listener).await;
@@ -212,6 +289,11 @@ async fn a_bridge_is_receiving_only_if_the_broker_grants_a_filter() {
         let broker = async {
             let mut socket = accept(&listener).await;
             let (_, subscribe) = next_packet(&mut socket).await;
+            assert_eq!(
+                subscribe.last().unwrap() >> 4,
+                0,
+                "Retain Handling requests a replay"
+            );
             let mut packets = vec![0x90, 4, subscribe[0], subscribe[1], 0, code];
             // The PUBACK of this message shows that the bridge has read the SUBACK.
             packets.extend([0x32, 7, 0, 1, b't', 0, 1, 0, b'x']);

@@ -1,0 +1,155 @@
+//! The recent subscriptions of a bridge. MQTT cannot list those of a persistent session.
+
+use std::{cmp::Reverse, collections::BTreeSet, io, path::Path};
+
+use tokio::fs;
+use umbel_core::topic::{Filter, Limits};
+
+use crate::queue::Queue;
+
+const FILE: &str = "subscriptions.json";
+const GENERATIONS_MAX: usize = 16;
+
+/// The filters of each connection between two edits.
+type Generation = Vec<Vec<Filter>>;
+
+/// Generations, oldest first.
+#[derive(Default)]
+pub(super) struct FilterHistory(Vec<Generation>);
+
+impl FilterHistory {
+    pub(super) async fn load(dir: &Path) -> io::Result<Self> {
+        match fs::read(dir.join(FILE)).await {
+            Ok(bytes) => Self::decode(&bytes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Stores a generation. Replaces a damaged file.
+    pub(super) async fn append(dir: &Path, groups: Generation) -> io::Result<()> {
+        let mut history = Self::load(dir).await.unwrap_or_default();
+        history.push(groups);
+        let bytes = history.encode()?;
+
+        let mut builder = fs::DirBuilder::new();
+        builder.recursive(true).mode(0o700).create(dir).await?;
+        let temporary = dir.join("subscriptions.tmp");
+        fs::write(&temporary, bytes).await?;
+        fs::rename(temporary, dir.join(FILE)).await
+    }
+
+    fn decode(bytes: &[u8]) -> io::Result<Self> {
+        let texts: Vec<Vec<Vec<String>>> = serde_json::from_slice(bytes)?;
+        let parse = |group: &Vec<String>| -> Vec<Filter> {
+            group
+                .iter()
+                .filter_map(|text| Filter::parse(text, &Limits::default()).ok())
+                .collect()
+        };
+        Ok(Self(
+            texts
+                .iter()
+                .map(|groups| groups.iter().map(parse).collect())
+                .collect(),
+        ))
+    }
+
+    fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        let mut texts: Vec<Vec<Vec<&str>>> = Vec::new();
+        for groups in &self.0 {
+            texts.push(
+                groups
+                    .iter()
+                    .map(|group| group.iter().map(Filter::as_str).collect())
+                    .collect(),
+            );
+        }
+        serde_json::to_vec(&texts)
+    }
+
+    pub(super) fn push(&mut self, mut groups: Generation) {
+        while groups.last().is_some_and(Vec::is_empty) {
+            groups.pop();
+        }
+        if self.0.last() != Some(&groups) {
+            self.0.push(groups);
+        }
+        if self.0.len() > GENERATIONS_MAX {
+            self.0.remove(0);
+        }
+    }
+
+    /// Returns the number of remote sessions that may hold messages.
+    pub(super) fn connections(&self) -> usize {
+        self.0.iter().map(Vec::len).max().unwrap_or_default()
+    }
+
+    /// Returns the filters that the session of a connection may have.
+    pub(super) fn filters(&self, connection: usize) -> BTreeSet<&Filter> {
+        self.0
+            .iter()
+            .filter_map(|groups| groups.get(connection))
+            .flatten()
+            .collect()
+    }
+
+    /// Returns whether another connection publishes its own copy of the message.
+    ///
+    /// A topic belongs to the connection that has subscribed to it for the longest time, because a
+    /// newer subscription lacks the messages that the broker queued before it.
+    pub(super) fn is_duplicate(&self, connection: usize, topic: &str, rejected: &[Filter]) -> bool {
+        let connections = self.connections();
+        if connections < 2 {
+            return false;
+        }
+
+        // Counts the consecutive generations before `end` in which a connection matches the topic.
+        let age = |index: usize, end: usize| {
+            let newest_first = self.0.iter().take(end).rev();
+            newest_first
+                .take_while(|groups| {
+                    let mut filters = groups.get(index).into_iter().flatten();
+                    filters.any(|filter| filter.matches(topic) && !rejected.contains(filter))
+                })
+                .count()
+        };
+        let owner_at = |end: usize| {
+            (0..connections)
+                .filter(|index| age(*index, end) > 0)
+                .min_by_key(|index| Reverse(age(*index, end)))
+        };
+
+        let now = self.0.len();
+        let owner = owner_at(now);
+        if owner.is_none_or(|index| index == connection) {
+            return false;
+        }
+        if age(connection, now) > 0 {
+            return true;
+        }
+
+        // The backlog of a removed filter has a copy only if the topic had the same owner then.
+        let mut subscribed = (1..now).filter(|end| age(connection, *end) > 0).peekable();
+        subscribed.peek().is_some() && subscribed.all(|end| owner_at(end) == owner)
+    }
+}
+
+pub(super) async fn store_filters(queue: &Queue, groups: Vec<Vec<Filter>>) {
+    if let Err(error) = FilterHistory::append(&queue.dir, groups).await {
+        queue
+            .stats
+            .record_error(&format!("cannot store the `in` filters: {error}"));
+    }
+}
+
+pub(super) async fn load_filters(queue: &Queue) -> FilterHistory {
+    FilterHistory::load(&queue.dir)
+        .await
+        .unwrap_or_else(|error| {
+            queue
+                .stats
+                .record_error(&format!("cannot read the previous `in` filters: {error}"));
+            FilterHistory::default()
+        })
+}
