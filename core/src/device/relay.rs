@@ -376,7 +376,14 @@ fn applies(record: &DeviceRecord, message: &RelayedMessage) -> bool {
                 || record.presence == Presence::Never
                 || record.reason == Reason::HeartbeatLate
         },
-        (_, Some(_)) => true,
+        // The next check would undo the change while the status device is offline. The watch ends `offline` instead.
+        (_, Some(stored)) => {
+            record.presence != Presence::Offline
+                || message.status_device.is_none()
+                || stored.status_device != message.status_device
+                || stored.relay != message.relay
+                || record.relay_watch().is_none()
+        },
     }
 }
 

@@ -232,6 +232,20 @@ fn a_device_that_connects_for_each_heartbeat_stops_following_connections() {
 }
 
 #[test]
+fn reports_do_not_flap_a_device_whose_status_device_is_offline() {
+    let mut device = Fixture::new("d");
+    let mut message = relayed("hub", 1, ACTIVITY);
+    message.status_device = ClientId::parse("status").ok();
+    device.feed(Input::Relayed(Box::new(message.clone())));
+    device.check_relay(RelayStatus::GONE);
+    device.feed(Input::Relayed(Box::new(message)));
+    assert_eq!(device.presence(), LOST);
+
+    device.check_relay(RECONNECTED);
+    assert_eq!(device.record().presence, Presence::Online);
+}
+
+#[test]
 fn heartbeats_follow_a_persistent_relay() {
     let mut device = Fixture::new("d");
     let mut message = relayed("hub", 1, ACTIVITY);
