@@ -2,6 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
+/// Schemas with user-defined fields beside their `properties`. Clients drop those unless marked.
+const OPEN_SCHEMAS: [&str; 2] = ["DeviceConfiguration", "RegistrationRequest"];
+
 /// Adapts the named schemas and the inline schemas of bodies. Parameters keep their `default`,
 /// because clients do not send it.
 pub(super) fn adapt(document: &mut Value) {
@@ -11,6 +14,11 @@ pub(super) fn adapt(document: &mut Value) {
         .filter_map(|(name, schema)| Some((name.clone(), lift_union(schema, schemas)?)))
         .collect();
     schemas.extend(unions);
+    for name in OPEN_SCHEMAS {
+        if let Some(Value::Object(schema)) = schemas.get_mut(name) {
+            schema.insert("additionalProperties".to_owned(), Value::Bool(true));
+        }
+    }
     schemas.values_mut().for_each(adapt_schema);
 
     for path in values(document.get_mut("paths")) {
@@ -95,5 +103,19 @@ fn is_object(schema: &Map<String, Value>) -> bool {
     match schema.get("type") {
         Some(Value::Array(types)) => types.iter().any(|name| name == "object"),
         single => single.is_some_and(|name| name == "object"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_configuration_allows_fields_beside_its_declared_ones() {
+        let schema = json!({"type": "object", "properties": {}});
+        let mut document = json!({"components": {"schemas": {"DeviceConfiguration": schema}}});
+        adapt(&mut document);
+        let mark = document.pointer("/components/schemas/DeviceConfiguration/additionalProperties");
+        assert_eq!(mark, Some(&Value::Bool(true)));
     }
 }
