@@ -352,9 +352,7 @@ impl<'a> Batch<'a> {
         let reason = match execution.before.as_deref() {
             // Release 0.3 stored no baseline.
             None | Some("") if firmware.is_below(Some(running)) => {
-                format!(
-                    "the device reported the newer version {running} after the rollout began: set `force` to downgrade it"
-                )
+                format!("the device runs the newer version {running}: set `force` to downgrade")
             },
             Some(before) if !before.is_empty() && !version_order::is_same(before, running) => {
                 format!(
