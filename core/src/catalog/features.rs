@@ -199,6 +199,7 @@ mod tests {
             (r#"{"type":"sqs"}"#, true),
             (r#"{"format":"plain"}"#, true),
             (r#"{"compression":"none"}"#, true),
+            (r#"{"refresh_retained":true}"#, true),
             (r#"{"mqtt_version":5}"#, true),
             (r#"{"mqtt_version":null}"#, false),
             (r#"{"format":"cloudevents","topic":"plain"}"#, false),

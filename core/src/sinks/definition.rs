@@ -265,6 +265,8 @@ pub enum MqttVersion {
 pub struct Bridge {
     pub address: Address,
     pub version: MqttVersion,
+    /// Requests the retained messages at each connect. MQTT 3.1.1 always does.
+    pub refresh_retained: bool,
     /// Prefix of the bridge's client IDs.
     pub client_id: Option<String>,
     pub username: Option<String>,

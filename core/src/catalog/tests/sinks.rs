@@ -53,6 +53,17 @@ fn kafka_keeps_its_codecs_unless_compression_is_set() {
     }
 }
 
+#[test]
+fn a_bridge_refreshes_retained_messages_only_on_request() {
+    for (field, expected) in [("", false), (r#","refresh_retained":true"#, true)] {
+        let spec = format!(r#"{{"type":"mqtt","url":"mqtts://h","in":[{{"filter":"a"}}]{field}}}"#);
+        let Target::Mqtt(bridge) = sink(&spec).target else {
+            panic!("{spec}");
+        };
+        assert_eq!(bridge.refresh_retained, expected);
+    }
+}
+
 /// A spec, its invalid field, and a substring of the expected error.
 const INVALID_SPECS: &[(&str, &str, &str)] = &[
     (r#""url":"https://h""#, "type", "kafka"),

@@ -212,6 +212,10 @@ pub(crate) const SINK: ObjectSchema = ObjectSchema {
             .values(|| keywords(&MQTT_VERSIONS))
             .default("5")
             .doc("the protocol version: `5` or `3.1.1`."),
+        Field::flag("refresh_retained").types(MQTT).since_0_4().doc(
+            "whether an MQTT 5 bridge requests the retained messages at each connect. Use it \
+             for states, not for commands. It has no effect if an `in` mapping contains `$`.",
+        ),
         Field::new("client_id", Shape::TextUpTo(100))
             .types(MQTT)
             .doc("the prefix of the client IDs."),

@@ -222,6 +222,7 @@ pub(crate) fn mqtt(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     let has_tls = tls_of_scheme(spec, &url, "mqtts")?;
     let bridge = Bridge {
         version: mqtt_version(spec)?,
+        refresh_retained: spec.flag("refresh_retained")?,
         client_id: spec.text("client_id")?.map(str::to_owned),
         username: username(spec, &url)?,
         password: secret(spec, "password")?,

@@ -36,7 +36,7 @@ use umbel_core::{
 
 use self::{
     history::{FilterHistory, load_filters, store_filters},
-    retained::{Disposition, RetainedTopics, is_stored},
+    retained::{Disposition, RetainedTopics, is_stored, replays_at_each_connect},
 };
 use super::{
     PUBLISHER_PREFIX, VIA,
@@ -234,15 +234,10 @@ async fn run_connections(
 
 impl Session<'_> {
     fn update_subscriptions(&self) -> Result<(), String> {
-        // Umbel retains nothing on reserved topics, so it would apply each replay again.
-        let has_reserved_topics =
-            self.target.inbound.iter().any(|mapping| {
-                mapping.prefix.contains('$') || mapping.filter.as_str().contains('$')
-            });
-        let replay = if has_reserved_topics {
-            RetainForwardRule::OnNewSubscribe
-        } else {
+        let replay = if replays_at_each_connect(self.target) {
             RetainForwardRule::OnEverySubscribe
+        } else {
+            RetainForwardRule::OnNewSubscribe
         };
         // Subscribe first, so that an edited filter leaves no gap.
         if !self.filters.is_empty() {
@@ -287,7 +282,7 @@ impl Session<'_> {
         mut events: Events,
         arrived: mpsc::Sender<Publish>,
     ) -> Result<Infallible, String> {
-        let mut retained = RetainedTopics::new(self.target.version);
+        let mut retained = RetainedTopics::new(self.target);
         loop {
             let event = events.poll().await.inspect_err(|_| {
                 let first = self.first;

@@ -1,11 +1,14 @@
-//! The retained messages that a broker replays after each SUBSCRIBE. The bridge needs the replay,
-//! because brokers queue no QoS 0 messages.
+//! The retained messages that a broker replays after each SUBSCRIBE. The replay restores missed
+//! states, because brokers queue no QoS 0 messages.
 
 use std::{collections::HashMap, hash::BuildHasher as _, time::Duration};
 
 use rumqttc::v5::mqttbytes::{QoS, v5::Publish};
 use tokio::time::timeout;
-use umbel_core::{message::Message, sinks::MqttVersion};
+use umbel_core::{
+    message::Message,
+    sinks::{Bridge, MqttVersion},
+};
 
 use crate::host::Host;
 
@@ -30,20 +33,31 @@ pub(super) enum Disposition {
     SkipIfStored,
 }
 
+pub(super) fn replays_at_each_connect(bridge: &Bridge) -> bool {
+    // Umbel retains nothing on reserved topics, so it would apply each replay again.
+    let has_reserved_topics = bridge
+        .inbound
+        .iter()
+        .any(|mapping| mapping.prefix.contains('$') || mapping.filter.as_str().contains('$'));
+    bridge.version == MqttVersion::V311 || (bridge.refresh_retained && !has_reserved_topics)
+}
+
 /// The topics of one connection, by hash.
 pub(super) struct RetainedTopics {
     topics: HashMap<u64, TopicState>,
     is_v311: bool,
+    expects_replay: bool,
     pub(super) is_subscribed: bool,
     /// The number of messages before the SUBACK.
     backlog: usize,
 }
 
 impl RetainedTopics {
-    pub(super) fn new(version: MqttVersion) -> Self {
+    pub(super) fn new(bridge: &Bridge) -> Self {
         Self {
             topics: HashMap::new(),
-            is_v311: matches!(version, MqttVersion::V311),
+            is_v311: bridge.version == MqttVersion::V311,
+            expects_replay: replays_at_each_connect(bridge),
             is_subscribed: false,
             backlog: 0,
         }
@@ -51,6 +65,10 @@ impl RetainedTopics {
 
     /// Detects a replay. Also restores the retain flag, which MQTT 3.1.1 sets only in a replay.
     pub(super) fn classify(&mut self, packet: &mut Publish) -> Disposition {
+        if !self.expects_replay {
+            return Disposition::Publish;
+        }
+
         self.backlog += usize::from(!self.is_subscribed);
         if !self.is_v311 && !packet.retain {
             return Disposition::Publish;

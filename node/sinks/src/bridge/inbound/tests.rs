@@ -25,6 +25,29 @@ const SPOOL: SpoolLimits = SpoolLimits {
     when_full: OverflowPolicy::DropNewest,
 };
 
+fn bridge(port: u16, filters: &[&str]) -> Bridge {
+    Bridge {
+        address: Address {
+            host: "127.0.0.1".to_owned(),
+            port,
+        },
+        version: MqttVersion::V5,
+        refresh_retained: false,
+        client_id: None,
+        username: None,
+        password: None,
+        outbound: Vec::new(),
+        inbound: filters
+            .iter()
+            .map(|filter| Mapping {
+                filter: Filter::parse(filter, &Limits::default()).unwrap(),
+                strip: String::new(),
+                prefix: String::new(),
+            })
+            .collect(),
+    }
+}
+
 /// A node with a bridge to this port.
 struct Node {
     port: u16,
@@ -45,32 +68,12 @@ impl Host for Node {
     }
 
     fn open(&self, _sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
-        let bridge = Bridge {
-            address: Address {
-                host: "127.0.0.1".to_owned(),
-                port: self.port,
-            },
-            version: MqttVersion::V5,
-            client_id: None,
-            username: None,
-            password: None,
-            outbound: Vec::new(),
-            inbound: self
-                .filters
-                .iter()
-                .map(|filter| Mapping {
-                    filter: Filter::parse(filter, &Limits::default()).unwrap(),
-                    strip: String::new(),
-                    prefix: String::new(),
-                })
-                .collect(),
-        };
         let sink = Sink {
             streams: Vec::new(),
             topics: Vec::new(),
             is_paused: false,
             spool: SPOOL,
-            target: Target::Mqtt(bridge),
+            target: Target::Mqtt(bridge(self.port, self.filters)),
             tls: None,
         };
         let cluster = "test".to_owned();
@@ -178,7 +181,10 @@ fn incoming(topic: &str, payload: &'static str, retain: bool) -> Publish {
 
 #[test]
 fn a_311_message_replaces_or_clears_the_retained_one() {
-    let mut topics = RetainedTopics::new(MqttVersion::V311);
+    let mut topics = RetainedTopics::new(&Bridge {
+        version: MqttVersion::V311,
+        ..bridge(0, &["#"])
+    });
     assert_eq!(
         topics.classify(&mut incoming("a", "old", true)),
         Disposition::SkipIfStored
@@ -197,7 +203,10 @@ fn a_311_message_replaces_or_clears_the_retained_one() {
 
 #[test]
 fn only_an_unchanged_replay_is_skipped() {
-    let mut topics = RetainedTopics::new(MqttVersion::V5);
+    let mut topics = RetainedTopics::new(&Bridge {
+        refresh_retained: true,
+        ..bridge(0, &["#"])
+    });
     for topic in ["a", "b"] {
         assert_eq!(
             topics.classify(&mut incoming(topic, "Offline", true)),
@@ -216,6 +225,23 @@ fn only_an_unchanged_replay_is_skipped() {
             expected,
             "{topic}"
         );
+    }
+}
+
+#[test]
+fn without_a_refresh_no_retained_command_is_skipped() {
+    for (refresh_retained, filter) in [(false, "#"), (true, "$aws/#")] {
+        let mut topics = RetainedTopics::new(&Bridge {
+            refresh_retained,
+            ..bridge(0, &[filter])
+        });
+        for (is_subscribed, topic) in [(false, "a"), (true, "a"), (true, "b")] {
+            topics.is_subscribed = is_subscribed;
+            assert_eq!(
+                topics.classify(&mut incoming(topic, "toggle", true)),
+                Disposition::Publish
+            );
+        }
     }
 }
 
@@ -291,8 +317,8 @@ async fn a_bridge_is_receiving_only_if_the_broker_grants_a_filter() {
             let (_, subscribe) = next_packet(&mut socket).await;
             assert_eq!(
                 subscribe.last().unwrap() >> 4,
-                0,
-                "Retain Handling requests a replay"
+                1,
+                "Retain Handling requests a replay only for a new subscription"
             );
             let mut packets = vec![0x90, 4, subscribe[0], subscribe[1], 0, code];
             // The PUBACK of this message shows that the bridge has read the SUBACK.
