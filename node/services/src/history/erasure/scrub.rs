@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
 use umbel_core::{
+    cluster::ClusterMap,
     ids::{NodeId, ShardId},
     time::Timestamp,
 };
@@ -190,15 +191,19 @@ impl Scrubber {
     fn next_step(&self) -> Option<(ScrubStep, NodeId)> {
         let cluster = &self.erasures.cluster;
         let map = cluster.0.control_plane.map();
-        let holders = map
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.profile.roles.shards);
-        holders
-            .flat_map(|(id, _)| [(ScrubStep::Compact, *id), (ScrubStep::Rewrite, *id)])
-            .filter(|step| !self.finished.contains(step))
-            .min()
+        first_unfinished(&map, &self.finished)
     }
+}
+
+fn first_unfinished(
+    map: &ClusterMap,
+    finished: &BTreeSet<(ScrubStep, NodeId)>,
+) -> Option<(ScrubStep, NodeId)> {
+    map.members()
+        .filter(|(_, node)| node.profile.roles.shards)
+        .flat_map(|(id, _)| [(ScrubStep::Compact, id), (ScrubStep::Rewrite, id)])
+        .filter(|step| !finished.contains(step))
+        .min()
 }
 
 /// A step stops nothing, but it loads the disk, and an I/O error in the Raft log ends the node.
@@ -223,4 +228,28 @@ async fn applied_by_owners(cluster: &ClusterService) -> BTreeMap<u16, u64> {
         Some((shard.id, owner.applied?))
     });
     applied.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::cluster::NodeState;
+
+    use super::*;
+    use crate::cluster::{ControlPlane as _, Standalone};
+
+    #[test]
+    fn a_scrub_does_not_wait_for_a_removed_node() {
+        let member = NodeId(1);
+        let mut map = Arc::unwrap_or_clone(Standalone::new(member, 1, Timestamp::default()).map());
+        let mut removed = map.nodes[&member].clone();
+        removed.state = NodeState::Removed;
+        map.nodes.insert(NodeId(2), removed);
+
+        let mut finished = BTreeSet::new();
+        for step in [ScrubStep::Compact, ScrubStep::Rewrite] {
+            assert_eq!(first_unfinished(&map, &finished), Some((step, member)));
+            finished.insert((step, member));
+        }
+        assert_eq!(first_unfinished(&map, &finished), None);
+    }
 }
