@@ -157,6 +157,9 @@ pub struct CertificateCopy {
     pub skipped_things: Vec<String>,
     /// The documents of inline policies by name. A catalog policy has empty text.
     pub policies: BTreeMap<String, String>,
+    /// The `policies` without an `Allow`. In a dry run, the catalog does not have their documents.
+    #[serde(default)]
+    pub deny_policies: Vec<String>,
 }
 
 /// The reason why an item is not imported.

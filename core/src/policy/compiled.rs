@@ -143,6 +143,11 @@ impl Policy {
         Self::from_statements(statements.into())
     }
 
+    /// Whether the policy has no `Allow` statement.
+    pub fn only_denies(&self) -> bool {
+        self.statements.iter().all(|statement| !statement.allow)
+    }
+
     /// Returns only the `Deny` statements, if there are any.
     pub fn denials(&self) -> Option<Self> {
         let denials = self.statements.iter().filter(|statement| !statement.allow);

@@ -10,6 +10,7 @@ use super::{
 use crate::json::{self, Json, JsonLimits};
 
 const DOMAIN_NAME: &str = "iot:DomainName";
+const SECURE_TRANSPORT: &str = "aws:SecureTransport";
 
 /// The region and account in which a policy applied.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +57,7 @@ pub fn import(text: &str, source: ArnScope<'_>) -> Result<ImportedPolicy, Policy
                 &mut problems
             };
             if remove_domain_condition(&mut statement, place, findings)
+                && remove_transport_condition(&mut statement, place, &mut warnings)
                 && remove_foreign_arns(&mut statement, source, place, &mut warnings)
                 && remove_ineffective(&mut statement, place, &mut warnings)?
             {
@@ -150,6 +152,47 @@ fn remove_domain_condition(
     let removed = if is_deny { "Deny" } else { "condition" };
     warnings.push(format!("{place}: the {removed} on {DOMAIN_NAME} is removed, so the client can use any host name of Umbel"));
     !is_deny
+}
+
+/// Evaluates the condition for a client with TLS, which AWS requires. Returns whether the statement remains.
+fn remove_transport_condition(
+    statement: &mut Value,
+    place: PolicyLocation,
+    warnings: &mut Vec<String>,
+) -> bool {
+    let Some(operators) = statement
+        .get_mut("Condition")
+        .and_then(Value::as_object_mut)
+    else {
+        return true;
+    };
+    for operator in ["Bool", "BoolIfExists"] {
+        let Some(keys) = operators.get_mut(operator).and_then(Value::as_object_mut) else {
+            continue;
+        };
+        let values = keys.get(SECURE_TRANSPORT).map(entries).unwrap_or_default();
+        let values: Option<Vec<bool>> = values.iter().map(read_bool).collect();
+        let Some(values) = values.filter(|values| !values.is_empty()) else {
+            continue;
+        };
+
+        warnings.push(format!("{place}: {SECURE_TRANSPORT} is assumed to be true, so the policy does not restrict a listener without TLS"));
+        if !values.contains(&true) {
+            return false;
+        }
+        keys.remove(SECURE_TRANSPORT);
+        if keys.is_empty() {
+            operators.remove(operator);
+        }
+    }
+    true
+}
+
+fn read_bool(value: &Value) -> Option<bool> {
+    match value.as_str() {
+        Some(text) => text.to_ascii_lowercase().parse().ok(),
+        None => value.as_bool(),
+    }
 }
 
 /// Umbel ignores the region and account of an ARN, so a foreign one would take effect. Returns whether the statement remains.
@@ -340,6 +383,24 @@ mod tests {
             assert_eq!(imported.policy.can_connect(None), !applies, "{arn}");
             assert_eq!(imported.warnings.is_empty(), applies, "{arn}");
             assert!(!is_foreign(&arn, ArnScope::default()));
+        }
+    }
+
+    #[test]
+    fn a_transport_condition_is_evaluated_for_tls() {
+        for (effect, value, remaining) in [
+            ("Allow", json!("true"), 1),
+            ("Allow", json!(false), 0),
+            ("Deny", json!(["false"]), 0),
+            ("Deny", json!(true), 1),
+        ] {
+            let condition = json!({"Bool": {"aws:SecureTransport": value}});
+            let text = policy_text(&json!([
+                {"Effect": effect, "Action": "iot:Connect", "Resource": "*", "Condition": condition},
+            ]));
+            let imported = import(&text, ArnScope::default()).unwrap();
+            assert_eq!(imported.policy.statements().len(), remaining, "{text}");
+            assert_eq!(imported.warnings.len(), 1, "{text}");
         }
     }
 }

@@ -182,9 +182,13 @@ fn find_sink<'s>(
             };
             // `from_spec` writes this account for an action that names a sink.
             let is_placeholder = resource.contains(":us-east-1:000000000000:");
-            named(sinks, function)
-                .filter(|(_, spec)| spec["type"] != kind || is_placeholder)
-                .map_or_else(|| aws_sink(kind, resource, Some(region), sinks), Ok)
+            let by_name = named(sinks, function);
+            if is_placeholder && let Some(sink) = by_name {
+                return Ok(sink);
+            }
+            // Release 0.3 matched only by name.
+            aws_sink(kind, resource, Some(region), sinks)
+                .or_else(|why| by_name.filter(|(_, spec)| spec["type"] != kind).ok_or(why))
         },
         _ if !resource.contains("://") => Err(format!(
             "`queueUrl` of the action `{kind}` must be the URL of a queue"
@@ -309,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_function_selects_a_sink_by_name_then_by_resource_then_by_region() {
+    fn a_function_selects_a_sink_by_resource_then_by_region_then_by_name() {
         let sinks = [
             ("all", json!({"type": "lambda", "region": "eu-west-1"})),
             (
@@ -322,7 +326,8 @@ mod tests {
         for (region, function, sink) in [
             ("eu-west-1", "b:live", Some("all")),
             ("eu-west-1", "b", Some("one")),
-            ("eu-west-1", "c", Some("c")),
+            ("eu-west-1", "c", Some("all")),
+            ("us-east-1", "c", Some("c")),
             ("eu-west-1", "one:staging", Some("all")),
             ("us-east-1", "one", None),
             ("us-east-1", "b", None),

@@ -354,13 +354,19 @@ def test_a_change_in_umbel_hides_no_withdrawal(node):
     inactive.status = "INACTIVE"
     node.api("PUT", f"certificates/{edited.id}/inline-policies/h-own", account.policies[connect])
     edited.policies.append(account.policy("h-own", EVERYTHING))
+    rotated = account.certificate(["h-edited"], ["h-own"])
     summary = account.migrate(code=3)
     assert node.api("GET", f"certificates/{gateway.id}")["policies"] == [connect]
     assert "device h-gateway" not in subjects(summary)
     assert any("h-own was edited in Umbel" in line for line in summary["problems"])
 
     inactive.status = "ACTIVE"
+    detached.policies.append(connect)
     assert subjects(account.migrate(code=3)) >= {f"certificate {one.id}" for one in [detached, late]}
+    assert node.api("GET", f"certificates/{detached.id}")["policies"] == ["h-deny"]
+    client = node.connect("h-edited", rotated)
+    assert client.code == 0
+    assert not client.may_publish("h/wide")
     assert node.connect("h-inactive", inactive).code != 0
 
 

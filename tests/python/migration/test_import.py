@@ -113,10 +113,8 @@ def account(node):
     failures["/things/door-3/shadow"] = ["ThrottlingException", "ThrottlingException", "ExpiredTokenException"]
     assert "ExpiredTokenException" in run(code=1)
     paths.clear()
-    position = node.folder / "aws-import/position.json"
-    position.write_text(json.dumps(json.loads(position.read_text()) | {"saved_at": 0}))
     report = run()
-    assert "import resumed: it paused" in report.split("Problems:")[1]
+    assert "import resumed: it paused" in (node.folder / "aws-import/warnings.txt").read_text()
     assert "/things/door-1/shadow" not in paths, "the import did not resume"
     return SimpleNamespace(iot=iot, data=data, certificates=certificates, run=run, dry_run=dry_run, report=report)
 

@@ -6,10 +6,12 @@ use umbel_core::{
     catalog::Kind,
     certificates::{
         Certificate, CertificateConflict, CertificateId, CertificatePrecondition, ClientIdScope,
-        PresentedCertificate, Status, decide_update,
+        Filter, PresentedCertificate, Status, decide_update,
     },
     ids::{DeviceId, Name},
-    import::{Baseline, CertificateCopy, Failure, Fields, Key, Report, THING, names_in},
+    import::{
+        Baseline, CERTIFICATE, CertificateCopy, Failure, Fields, Key, Report, THING, names_in,
+    },
     policy::{NO_PERMISSIONS_POLICY, check_inline_policy},
 };
 
@@ -22,6 +24,8 @@ use crate::certificates::{Refused, policies};
 
 const STATUS: &str = "status";
 const POLICY: &str = "policy";
+/// The certificates of one thing that are searched for edited policies.
+const SIBLINGS_MAX: usize = 1_000;
 
 impl Importer<'_> {
     pub(super) async fn copy_certificate(&self, key: &Key, copy: &CertificateCopy) -> ItemResult {
@@ -62,6 +66,11 @@ impl Importer<'_> {
             loaded.baseline.set(&active, STATUS);
         }
 
+        if !self.overwrites(key) {
+            let known = local.as_ref().filter(|_| loaded.is_stored());
+            Box::pin(self.inherit_edits(key, known, &mut report)).await?;
+        }
+
         let next = self.with_fields(parsed, &report.fields)?;
         check_skipped_things(current.as_ref(), &next, &copy.skipped_things)?;
         if writes_inline_policy(current.as_ref(), &next) {
@@ -77,6 +86,69 @@ impl Importer<'_> {
         }
         self.save(loaded).await?;
         Ok(report)
+    }
+
+    /// Gives a new attachment the inline policy that a user has edited for the same thing, so that a rotation keeps the edit.
+    /// `known` has the fields of an earlier copy.
+    async fn inherit_edits(
+        &self,
+        key: &Key,
+        known: Option<&Fields>,
+        report: &mut Report,
+    ) -> ItemResult<()> {
+        let merged = report.fields.clone();
+        let is_new = |field: &str| known.is_none_or(|fields| !fields.contains_key(field));
+        if !merged.keys().any(|field| is_new(field.as_str())) {
+            return Ok(());
+        }
+
+        let things: Vec<String> = names_in(&merged, THING)
+            .map(|(name, _)| name.to_owned())
+            .collect();
+        for thing in things {
+            let edits = Box::pin(self.edited_policies(key, &thing)).await?;
+            for (field, document) in edits {
+                let differs = merged.get(&field).is_some_and(|own| *own != document);
+                if differs && (is_new(&field) || is_new(&format!("{THING} {thing}"))) {
+                    report.warnings.push(format!(
+                        "it gets the {field} as edited in Umbel for {thing}"
+                    ));
+                    report.fields.insert(field, document);
+                    report.has_changed = true;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the edited inline policies of a thing's other certificates. The one that changed last wins.
+    async fn edited_policies(&self, key: &Key, thing: &str) -> ItemResult<Fields> {
+        let filter = Filter {
+            device: Some(DeviceId::parse(thing).map_err(invalid)?),
+            ..Filter::default()
+        };
+        let page = self.services.certificates.list(filter, None, SIBLINGS_MAX);
+        let mut siblings = page.await.map_err(item_error)?.certificates;
+        siblings.sort_by_key(|sibling| sibling.changed_at);
+
+        let mut edits = Fields::new();
+        for sibling in siblings {
+            let other = Key::new(CERTIFICATE, &sibling.id.to_string());
+            if other == *key || sibling.inline_policies.is_empty() {
+                continue;
+            }
+            // This batch may be updating the sibling. A record older than its baseline would look edited.
+            let loaded = self.load(&other).await?;
+            let current = self.certificate(&other).await?;
+            let local = current.as_ref().map(local_fields).unwrap_or_default();
+            for (field, document) in &local {
+                let is_inline = field.starts_with(POLICY) && !document.is_empty();
+                if is_inline && loaded.is_stored() && !loaded.baseline.matches(&local, field) {
+                    edits.insert(field.clone(), document.clone());
+                }
+            }
+        }
+        Ok(edits)
     }
 
     /// Fails if a record without a baseline differs from the source, and either side may have changed.
@@ -338,12 +410,22 @@ fn protect_withdrawals(baseline: &mut Baseline, current: &Certificate, copy: &Ce
         baseline.set(&local, STATUS);
     }
 
-    // A user has detached all policies, and a new one must not restore access. It could also be a `Deny`,
-    // so a baseline that matches neither side reports it as a conflict.
-    if names_in(&local, POLICY).next().is_none() && baseline.has_any(POLICY) {
-        for name in wanted.keys().filter(|name| name.starts_with(POLICY)) {
-            if !baseline.matches(&wanted, name) {
-                baseline.set(&Fields::from([(name.clone(), "withheld".to_owned())]), name);
+    let mut granting = baseline.clone();
+    for name in &copy.deny_policies {
+        granting.set(&Fields::new(), &format!("{POLICY} {name}"));
+    }
+    let only_denies = |name: &str| copy.deny_policies.iter().any(|deny| deny == name);
+
+    // A user has detached all policies that allow something, and a new one must not restore access.
+    // A baseline that matches neither side reports it as a conflict.
+    if names_in(&local, POLICY).all(|(name, _)| only_denies(name)) && granting.has_any(POLICY) {
+        for name in copy.policies.keys() {
+            let field = format!("{POLICY} {name}");
+            if !only_denies(name) && !baseline.matches(&wanted, &field) {
+                baseline.set(
+                    &Fields::from([(field.clone(), "withheld".to_owned())]),
+                    &field,
+                );
             }
         }
     }
@@ -374,6 +456,7 @@ fn local_fields(certificate: &Certificate) -> Fields {
         things: certificate.devices().map(ToString::to_string).collect(),
         skipped_things: Vec::new(),
         policies: policies.collect(),
+        deny_policies: Vec::new(),
     })
 }
 

@@ -8,7 +8,7 @@ use umbel_core::{
     certificates::{INLINE_POLICY_BYTES_MAX, Status},
     ids::Name,
     import::{Action, CERTIFICATE, CertificateCopy, Failure, Key, Report, THING, names_in},
-    policy::{ImportedPolicy, check_inline_policy},
+    policy::{ImportedPolicy, Policy, check_inline_policy},
 };
 use umbel_pki::CertificateIdentity;
 
@@ -96,14 +96,14 @@ impl Import {
         Ok(())
     }
 
-    /// A policy moves to the catalog when it gets a second certificate, which then lacks the edits of the inline copy.
+    /// A policy moves to the catalog when it gets a second certificate. Only those of the same thing inherit the edits of the inline copy.
     fn list_inline_edits(&mut self, key: &Key, report: &Report) -> Outcome {
         for (name, document) in names_in(&report.fields, POLICY) {
             if !document.is_empty()
                 && matches!(self.state.get(POLICY, name), Some(Entry::Policy(_)))
             {
                 let detail = format!(
-                    "its inline policy {name} was edited in Umbel, but other certificates get the source's version: make the same edit in the source, and use --overwrite"
+                    "its inline policy {name} was edited in Umbel, but certificates that share no thing with it get the source's version: make the same edit in the source, and use --overwrite"
                 );
                 self.problem(key, &detail)?;
             }
@@ -226,8 +226,23 @@ impl Import {
             status: certificate.status,
             things,
             skipped_things,
+            deny_policies: self.deny_policies(&policies),
             policies,
         }))
+    }
+
+    fn deny_policies(&self, policies: &BTreeMap<String, String>) -> Vec<String> {
+        let mut names = Vec::new();
+        for (name, inline) in policies {
+            let document = match self.state.get(POLICY, name) {
+                Some(Entry::Policy(document)) if inline.is_empty() => document,
+                Some(_) | None => inline,
+            };
+            if Policy::parse(document).is_ok_and(|policy| policy.only_denies()) {
+                names.push(name.clone());
+            }
+        }
+        names
     }
 }
 

@@ -11,9 +11,6 @@ use crate::commands::{
     stdout_output,
 };
 
-/// A longer interruption is a problem.
-const PAUSE_MINUTES_MAX: u64 = 60;
-
 impl Import {
     pub(super) fn list_interruption(&mut self) -> Outcome {
         if !self.state.is_resumed {
@@ -24,9 +21,6 @@ impl Import {
         let detail = format!(
             "it paused for {minutes} minute(s), and lacks later changes to the items that it had already copied: import again before the cut-over"
         );
-        if minutes > PAUSE_MINUTES_MAX {
-            return self.problem(&key, &detail);
-        }
         self.warning(&key, &detail)
     }
 

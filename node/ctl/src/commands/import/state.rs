@@ -14,6 +14,8 @@ use crate::{clock, terminal::escape_text};
 
 /// The summary repeats this many lines of a list.
 const LINES_SHOWN: usize = 100;
+/// After longer interruptions, the copied items may be out of date, so the run starts over.
+const PAUSE_SECONDS_MAX: u64 = 3_600;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Position {
@@ -43,6 +45,13 @@ pub(super) struct Position {
     pub(super) unlisted: BTreeSet<String>,
     /// The share of each catalog limit that a dry run has planned so far.
     pub(super) planned: BTreeMap<String, usize>,
+}
+
+impl Position {
+    fn paused_seconds_until_now(&self) -> u64 {
+        let pause = clock::now().seconds().saturating_sub(self.saved_at);
+        self.paused_seconds.saturating_add(pause)
+    }
 }
 
 /// The facts about an item of the source that later steps need.
@@ -123,15 +132,16 @@ impl State {
             && let Ok(bytes) = fs::read(&state.position_path)
             && let Ok(saved) = serde_json::from_slice::<Position>(&bytes)
             && saved.run == state.position.run
+            && saved.paused_seconds_until_now() <= PAUSE_SECONDS_MAX
             && saved
                 .file_bytes
                 .iter()
                 .zip(&sizes)
                 .all(|(saved, size)| saved <= size)
         {
-            let pause = clock::now().seconds().saturating_sub(saved.saved_at);
+            let pause = saved.paused_seconds_until_now();
             state.position = saved;
-            state.position.paused_seconds += pause;
+            state.position.paused_seconds = pause;
             state.is_resumed = true;
         }
         for (file, bytes) in state.files().into_iter().zip(state.position.file_bytes) {
@@ -243,5 +253,24 @@ mod tests {
         assert_eq!(state.problems.first_lines().unwrap(), ["saved"]);
         drop(state);
         assert_eq!(open("west").all("thing").count(), 0);
+    }
+
+    #[test]
+    fn a_run_starts_over_after_a_long_pause() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || State::open(dir.path(), "", String::new(), false).unwrap();
+        let mut state = open();
+        state
+            .set(Key::new("thing", "old"), Entry::Imported)
+            .unwrap();
+        state.save().unwrap();
+        state.position.saved_at -= 2 * PAUSE_SECONDS_MAX;
+        let bytes = serde_json::to_vec(&state.position).unwrap();
+        fs::write(&state.position_path, bytes).unwrap();
+        drop(state);
+
+        let state = open();
+        assert!(!state.is_resumed);
+        assert_eq!(state.all("thing").count(), 0);
     }
 }
