@@ -45,6 +45,10 @@ pub(super) async fn status(
 }
 
 fn show(erasure: &Value, style: Style) -> CommandOutput {
+    stdout_output(style.render(erasure, |_, _| describe(erasure)))
+}
+
+fn describe(erasure: &Value) -> String {
     let field = |name: &str| erasure.get(name).map(text).unwrap_or_default();
     let state = if erasure.get("purged") == Some(&Value::Bool(true)) {
         "complete"
@@ -56,11 +60,24 @@ fn show(erasure: &Value, style: Style) -> CommandOutput {
     } else {
         "not scrubbed yet (see `history.scrub_interval`)"
     };
-    stdout_output(style.render(erasure, |_, _| {
-        format!(
-            "the history of {} before {} is erased; its purge from the history stores is {state}\nthe Raft logs and state files are {scrub}\n",
-            field("device"),
-            field("erased_before")
-        )
-    }))
+    format!(
+        "the history of {} before {} is erased; its purge from the history stores is {state}\n\
+         the Raft logs and state files are {scrub}\n\
+         the audit log keeps shadow values that were set through the HTTP API (see `audit.keep`)\n",
+        field("device"),
+        field("erased_before")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::describe;
+
+    #[test]
+    fn a_scrubbed_erasure_names_the_values_that_remain() {
+        let output = describe(&json!({"device": "oven", "purged": true, "scrubbed": true}));
+        assert!(output.contains("are scrubbed\nthe audit log keeps shadow values"));
+    }
 }
