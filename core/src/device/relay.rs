@@ -131,7 +131,7 @@ impl RelayState {
     fn switch_to_fallback(&mut self) -> bool {
         match self.fallback.take() {
             Some(Fallback::Candidate(relay)) => {
-                self.fallback = self.relay.replace(relay).map(Fallback::Former)
+                self.fallback = self.relay.replace(relay).map(Fallback::Former);
             },
             Some(Fallback::Former(relay)) => self.relay = Some(relay),
             None => return false,

@@ -163,9 +163,7 @@ impl Node {
         let mut tasks = start_tasks(&services, &access, &cluster, &engine, &edges, system);
         let signers = &services.issuer.signers;
         tasks.extend(early);
-        let erasures = &services.history.erasures;
-        tasks.extend(erasures.start_scrub(config.scrub_interval, config.changes.keep));
-        tasks.extend(services.cluster.start_backups(config.backup.as_deref()));
+        tasks.extend(start_storage_tasks(config, &services));
         let bootstrap =
             users::bootstrap(&user_settings, &users, signers, cluster.is_standalone()).await;
         tasks.push(Arc::clone(&services.sites).start(edges.endpoints().api));
@@ -331,6 +329,13 @@ fn start_message_tasks(services: &Arc<Services>, cluster: &Cluster) -> [TaskHand
 fn start_statistics(config: &Config, health: &Arc<Health>, operations: &ClusterService) {
     sys_topics::start(health, &operations.0.broker, config.mqtt.sys_interval);
     sampler::start(operations, health.metrics(), config);
+}
+
+fn start_storage_tasks(config: &Config, services: &Services) -> Vec<TaskHandle> {
+    let erasures = &services.history.erasures;
+    let scrub = erasures.start_scrub(config.scrub_interval, config.changes.keep);
+    let backups = services.cluster.start_backups(config.backup.as_deref());
+    scrub.into_iter().chain(backups).collect()
 }
 
 /// Stops a partially started node after a listener failed to open.

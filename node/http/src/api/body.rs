@@ -21,7 +21,7 @@ pub(super) const JSON: &[&str] = &["application/json"];
 pub(super) const MERGE_PATCH: &[&str] = &["application/merge-patch+json", "application/json"];
 /// A field of the patch schemas that no caller sets. It is null only if the client sends all unset
 /// fields as null, like the `from_dict` methods of OpenAPI Generator.
-pub(super) const UNSET_MARKER: &str = "umbel_unset_marker";
+pub(super) const UNSET_MARKER: &str = "unset_marker";
 
 /// Parses a JSON object. Numbers keep their full precision.
 pub(super) fn object(

@@ -238,7 +238,7 @@ async fn a_patch_that_sends_unset_fields_as_null_changes_nothing() {
     api.send("PUT", path, &[JSON], r#"{"spec":{"address":"Dock 1"}}"#)
         .await;
 
-    let body = r#"{"spec":{"address":null,"umbel_unset_marker":null}}"#;
+    let body = r#"{"spec":{"address":null,"unset_marker":null}}"#;
     let problem = api.send("PATCH", path, &[JSON], body).await.json();
     assert_eq!(problem["status"], 400);
     assert_eq!(api.get(path).await.json()["spec"]["address"], "Dock 1");

@@ -4997,7 +4997,7 @@ export interface components {
              */
             type?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /**
              * Format: double
              * @description For `metric`: a device is affected if its value is above this threshold.
@@ -5151,7 +5151,7 @@ export interface components {
              */
             size?: number;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /**
              * @description The version that a device reports after the installation.
              * @example 2.1.0
@@ -5423,7 +5423,7 @@ export interface components {
              */
             template?: unknown;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         AuthorizerDefinition: {
@@ -5572,7 +5572,7 @@ export interface components {
              */
             type?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /**
              * @description The HTTPS address of the service. For `jwt`, the address of the key set (JWKS).
              * @example https://auth.example.com/mqtt
@@ -6266,7 +6266,7 @@ export interface components {
              */
             type?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /**
              * @description For `webhook`: the URL that receives the JSON POST requests.
              * @example https://example.com/hook
@@ -6554,7 +6554,7 @@ export interface components {
             /** @description A binary payload in Base64, instead of `payload`. */
             payload_base64?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ConfigurationDefinition: {
@@ -6695,7 +6695,7 @@ export interface components {
              */
             type?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description The content of each version, by version number. Versions are immutable. You can remove an inactive version. */
             versions?: {
                 [key: string]: unknown;
@@ -7058,7 +7058,7 @@ export interface components {
             floor?: unknown;
             gps?: null | components["schemas"]["Gps"];
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description A zone, such as a room, hall or yard. */
             zone?: string | null;
         };
@@ -7606,7 +7606,7 @@ export interface components {
             /** Format: double */
             lng?: number;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         GroupDefinition: {
@@ -7722,7 +7722,7 @@ export interface components {
                 [key: string]: string | null;
             } | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description The heartbeat statistics of a device for one day. */
         HeartbeatDay: {
@@ -8547,7 +8547,7 @@ export interface components {
              */
             Version?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description RFC 9457 problem details, `application/problem+json`. */
         Problem: {
@@ -8600,7 +8600,7 @@ export interface components {
             /** @description The common names of certificates that all devices share. The client ID then identifies the device. */
             shared?: unknown;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A command of a profile. */
         ProfileCommand: {
@@ -8673,7 +8673,7 @@ export interface components {
              */
             topic?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         ProfileDefinition: {
@@ -8791,7 +8791,7 @@ export interface components {
             /** @description The separator that is allowed between pairs of digits: `:` or `-`. */
             separator?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description The permitted topic filters. `{device}` stands for the device's own name. */
         ProfilePolicy: {
@@ -8807,7 +8807,7 @@ export interface components {
             /** @description The topics that the device can receive messages from. */
             subscribe?: unknown;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A client that publishes for devices without their own connection. */
         ProfileRelay: {
@@ -8829,7 +8829,7 @@ export interface components {
              */
             status_device?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A resource. */
         ProfileResource: {
@@ -8973,7 +8973,7 @@ export interface components {
             /** @description The type assigned to the profile's devices. Default: the profile name. */
             type?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description The units that charts show, by metric name. */
             units?: {
                 [key: string]: string | null;
@@ -9163,7 +9163,7 @@ export interface components {
             } | null;
             type?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A device's request for a certificate. Other fields are stored as reported state in its shadow `registration`. */
         RegistrationRequest: {
@@ -9359,7 +9359,7 @@ export interface components {
              */
             rights?: components["schemas"]["Right"][] | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A condition that aborts a rollout. */
         RolloutAbortRule: {
@@ -9575,7 +9575,7 @@ export interface components {
             /** @description The IANA time zone of the windows. Default: UTC. */
             time_zone?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description The maintenance windows. */
             windows?: components["schemas"]["RolloutWindow"][] | null;
         };
@@ -9702,7 +9702,7 @@ export interface components {
              */
             timeout?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A stage of a rollout. */
         RolloutStage: {
@@ -9773,7 +9773,7 @@ export interface components {
             /** @description A device query. `*` selects all devices. */
             query?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A change of state or stage. */
         RolloutTransition: {
@@ -9874,7 +9874,7 @@ export interface components {
              */
             type?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         RuleDefinition: {
@@ -9989,7 +9989,7 @@ export interface components {
              */
             sql?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description The counters of a rule, since the start of each node. */
         RuleStatus: {
@@ -10175,7 +10175,7 @@ export interface components {
             /** @description Publish an event when a device gains or loses a type. */
             thing_type_association?: boolean | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A shadow document. */
         Shadow: {
@@ -10245,7 +10245,7 @@ export interface components {
             /** @description The clients that may change `reported`: `any` or `device`. */
             reported_by?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description `enforce` rejects an update that violates the schema. `warn` accepts it with a warning. */
             validation?: string | null;
         };
@@ -10297,7 +10297,7 @@ export interface components {
                 [key: string]: unknown;
             } | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A desired state, and the change that led to it. */
         ShadowVersion: {
@@ -10526,7 +10526,7 @@ export interface components {
              */
             starts_at?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A resource to write. Read-only fields from a response are allowed and ignored. */
         SinkDefinition: {
@@ -10575,7 +10575,7 @@ export interface components {
                 [key: string]: number | null;
             } | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A resource. */
         SinkResource: {
@@ -10889,7 +10889,7 @@ export interface components {
             /** @description `kafka`, `postgres`, `webhook`, `mqtt`, `lambda` or `sqs`. */
             type?: string;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description For `postgres`: `postgres://host:port/database`. For `webhook`: `https://…`. For `mqtt`: `mqtts://host:port`. For `lambda` and `sqs`: an endpoint that replaces the one of the region. */
             url?: string | null;
             /** @description For `kafka`, `postgres` and `mqtt`: the user name. */
@@ -10907,7 +10907,7 @@ export interface components {
             /** @description From `1MiB` to `1TiB`. */
             size?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description `drop_oldest` or `drop_newest`. */
             when_full?: string | null;
         };
@@ -11179,7 +11179,7 @@ export interface components {
              */
             time_zone?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description The zones of the site. */
             zones?: components["schemas"]["Zone"][] | null;
         };
@@ -11347,7 +11347,7 @@ export interface components {
              */
             kind_pointer?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description A sample of a decoding failure. */
         StreamFailure: {
@@ -11582,7 +11582,7 @@ export interface components {
              */
             topics?: string[] | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /**
              * @description The units that charts show, by metric name. A unit has at most 16 bytes.
              * @example {
@@ -11847,7 +11847,7 @@ export interface components {
             /** @description Stored for compatibility with AWS tools. It grants no permissions. */
             role_arn?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description The versions that AWS tools created. Omit the field to keep them. */
             versions?: components["schemas"]["TemplateVersion"][] | null;
         };
@@ -12055,7 +12055,7 @@ export interface components {
             /** @description The encrypted key that verifies AWS signatures. Shown as `set` if the token can sign requests. */
             signing_key?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
             /** @description The user that the token acts for. A token never has more permissions than its user. */
             user?: string;
         };
@@ -12237,7 +12237,7 @@ export interface components {
                 [key: string]: string | null;
             } | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description Measurements of a node. Null means unknown. Rates are averages since the previous sample. */
         Usage: {
@@ -12424,7 +12424,7 @@ export interface components {
             /** @description The user's ID at the identity provider. Set together with `issuer`. */
             subject?: string | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            umbel_unset_marker?: boolean | null;
+            unset_marker?: boolean | null;
         };
         /** @description The device count for one value. */
         ValueCount: {
