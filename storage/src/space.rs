@@ -213,12 +213,8 @@ impl DiskSpace {
     /// Returns `true` if a maintenance write of `bytes` fits. Check this before starting a large
     /// file.
     pub fn fits(&self, bytes: u64) -> bool {
-        let left = || {
-            self.free_bytes
-                .load(Ordering::Relaxed)
-                .saturating_sub(bytes)
-        };
-        self.admits(WritePurpose::Maintenance) && left() >= self.reserve_bytes / 4
+        let needed = bytes.saturating_add(self.reserve_bytes / 4);
+        self.admits(WritePurpose::Maintenance) && self.free_bytes.load(Ordering::Relaxed) >= needed
     }
 
     /// Returns `true` if an optional write of `bytes` stays above the levels at which the history
