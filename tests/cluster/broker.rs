@@ -138,7 +138,7 @@ fn a_shared_group_continues_after_a_members_node_fails() {
 fn g5_a_delta_reaches_a_device_on_another_node() {
     let cluster = Cluster::start();
     for owner in cluster.indices() {
-        let name = cluster.name_owned_by(owner, "lamp");
+        let name = cluster.name_owned_by(owner, &format!("lamp{owner}"));
         let mut device = cluster.node((owner + 1) % 3).connect(Session::new(&name));
         let topic = format!("$aws/things/{name}/shadow/update/delta");
         assert_eq!(device.subscribe(&topic, 1), 1);

@@ -33,7 +33,7 @@ fn zigbee2mqtt_maps_any_friendly_name_in_both_directions() {
         ("0x00124b0001020304", "zb-0x00124b0001020304"),
         ("Hall Light", "zb-Hall:20Light"),
         ("Hall:20Light", "zb-Hall:3A20Light"),
-        ("home/küche/1", "zb-home:2Fk:C3:BCche:2F1"),
+        ("home/tür/1", "zb-home:2Ft:C3:BCr:2F1"),
     ] {
         let topic = format!("zigbee2mqtt/{name}");
         let payload = json!({"state": "ON", "linkquality": 80, "last_seen": NOW.millis()});

@@ -37,7 +37,7 @@ fn each_keyword_accepts_a_valid_value_and_locates_an_invalid_one() {
         {"enum":[[1]]} | [1.0] | [2] | must be one of [[1]]
         {"multipleOf":0.1} | 0.3 | 0.35 | must be a multiple of 0.1
         {"pattern":"^[\\w-.]+$"} | "a-b.c" | "a b" | must match the pattern `^[\w-.]+$`
-        {"pattern":"b+$"} | "abb" | "ba" | must match the pattern `b+$`
+        {"pattern":"b+$"} | "abb" | "bc" | must match the pattern `b+$`
         {"$ref":"#/$defs/a%20~1","$defs":{"a /":{"maximum":1}}} | 1 | 2 | must be at most 1
         {"items":{"$ref":"#"},"maximum":1} | [[1]] | [[1,2]] | /0/1 must be at most 1
         {"allOf":[{"minimum":1},{"maximum":2}]} | 2 | 3 | must be at most 2
