@@ -6963,6 +6963,8 @@ export interface components {
             };
             /** @description When this became the desired configuration. */
             updated_at?: components["schemas"]["Moment"];
+        } & {
+            [key: string]: unknown;
         };
         /** @description A device count. */
         DeviceCount: {
@@ -8972,12 +8974,12 @@ export interface components {
             time_zone?: string | null;
             /** @description The type assigned to the profile's devices. Default: the profile name. */
             type?: string | null;
-            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            unset_marker?: boolean | null;
             /** @description The units that charts show, by metric name. */
             units?: {
                 [key: string]: string | null;
             } | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            unset_marker?: boolean | null;
         };
         /** @description A test message. */
         ProfileTrial: {
@@ -9181,6 +9183,8 @@ export interface components {
             device_type?: string | null;
             /** @description The location of the device. */
             location?: components["schemas"]["RegisteredLocation"];
+        } & {
+            [key: string]: unknown;
         };
         /** @description Options for removing a node. */
         Removal: {
@@ -10697,6 +10701,8 @@ export interface components {
             password?: string;
             /** @description Whether delivery is paused. A paused sink still fills its spool. */
             paused?: boolean;
+            /** @description For `mqtt`: whether an MQTT 5 bridge requests the retained messages at each connect. Use it for states, not for commands. It has no effect if an `in` mapping contains `$`. */
+            refresh_retained?: boolean;
             /**
              * @description For `lambda` and `sqs`: the AWS region.
              * @example eu-central-1
@@ -10832,6 +10838,8 @@ export interface components {
             password?: string | null;
             /** @description Whether delivery is paused. A paused sink still fills its spool. */
             paused?: boolean | null;
+            /** @description For `mqtt`: whether an MQTT 5 bridge requests the retained messages at each connect. Use it for states, not for commands. It has no effect if an `in` mapping contains `$`. */
+            refresh_retained?: boolean | null;
             /**
              * @description For `lambda` and `sqs`: the AWS region.
              * @example eu-central-1
@@ -11581,8 +11589,6 @@ export interface components {
              *     ]
              */
             topics?: string[] | null;
-            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
-            unset_marker?: boolean | null;
             /**
              * @description The units that charts show, by metric name. A unit has at most 16 bytes.
              * @example {
@@ -11592,6 +11598,8 @@ export interface components {
             units?: {
                 [key: string]: string | null;
             } | null;
+            /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
+            unset_marker?: boolean | null;
         };
         /** @description The statistics of a stream. Each node counts from its own start. */
         StreamStatus: {
