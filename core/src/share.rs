@@ -74,40 +74,34 @@ pub enum SearchOutcome {
     NoMember,
     /// All members' queues are full. The caller retries or rejects the message.
     Full,
-    /// A location gave no definite result. The caller retries or rejects the message.
+    /// A location was unavailable. The caller retries or rejects the message.
     Undecided,
+    /// A member may have the message, so another round could repeat it.
+    Unconfirmed,
 }
 
 /// The search for a member that takes one message.
 #[derive(Clone, Debug)]
 pub struct MemberSearch<P> {
-    is_exactly_once: bool,
-    /// A location that may already have this QoS 2 message. No other location is tried while this
-    /// is set.
-    suspect: Option<P>,
     next: VecDeque<(P, MemberReadiness)>,
     verdict: SearchOutcome,
 }
 
-impl<P: Copy + Eq> MemberSearch<P> {
-    pub const fn new(qos: Qos) -> Self {
+impl<P> Default for MemberSearch<P> {
+    fn default() -> Self {
         Self {
-            is_exactly_once: matches!(qos, Qos::ExactlyOnce),
-            suspect: None,
             next: VecDeque::new(),
             verdict: SearchOutcome::NoMember,
         }
     }
+}
 
+impl<P: Copy> MemberSearch<P> {
     /// Starts a round of offers. The random `draw` picks the first location, so that each connected
     /// member is equally likely.
     pub fn begin(&mut self, places: &[MemberPlacement<P>], draw: u64) {
         self.next.clear();
         self.verdict = SearchOutcome::NoMember;
-        if let Some(suspect) = self.suspect {
-            self.next.push_back((suspect, MemberReadiness::Offline));
-            return;
-        }
         let order = order_locations(places, draw);
         let connected = order.iter().filter(|place| place.connected > 0);
         let free = connected.map(|place| (place.at, MemberReadiness::Free));
@@ -124,36 +118,20 @@ impl<P: Copy + Eq> MemberSearch<P> {
     }
 
     /// Records the result of an offer.
-    pub fn record_result(&mut self, (place, worst): (P, MemberReadiness), answer: OfferResult) {
-        let verdict = match answer {
-            OfferResult::Taken => {
-                self.next.clear();
-                SearchOutcome::Taken
-            },
-            // The second pass offers the message to all members of this location.
-            OfferResult::NoMember | OfferResult::Full if worst == MemberReadiness::Free => return,
-            OfferResult::NoMember => {
-                if self.suspect == Some(place) {
-                    self.suspect = None; // The member is gone, and the end of its session handled the message.
-                    SearchOutcome::Undecided
-                } else {
-                    return;
-                }
-            },
-            OfferResult::Full => SearchOutcome::Full,
+    pub fn record_result(&mut self, worst: MemberReadiness, result: OfferResult) {
+        if matches!(result, OfferResult::Taken | OfferResult::Unknown) {
+            self.next.clear();
+        }
+        // The second pass offers the message to all members of a full location.
+        let is_last_pass = worst != MemberReadiness::Free;
+        self.verdict = match result {
+            OfferResult::Taken => SearchOutcome::Taken,
+            OfferResult::Unknown => SearchOutcome::Unconfirmed,
             OfferResult::Unavailable => SearchOutcome::Undecided,
-            OfferResult::Unknown => {
-                if self.is_exactly_once {
-                    self.suspect = Some(place);
-                    self.next.clear();
-                }
-                SearchOutcome::Undecided
+            OfferResult::Full if is_last_pass && self.verdict != SearchOutcome::Undecided => {
+                SearchOutcome::Full
             },
-        };
-        self.verdict = match (self.verdict, verdict) {
-            (_, SearchOutcome::Taken) => SearchOutcome::Taken,
-            (SearchOutcome::Undecided, _) => SearchOutcome::Undecided,
-            (_, verdict) => verdict,
+            OfferResult::Full | OfferResult::NoMember => self.verdict,
         };
     }
 

@@ -126,7 +126,7 @@ impl Cluster {
     }
 
     fn deliver(&mut self, message: (u32, Qos)) -> SearchOutcome {
-        let mut search = MemberSearch::new(message.1);
+        let mut search = MemberSearch::default();
         let (mut verdict, mut asked) = (SearchOutcome::Undecided, 0);
         for _ in 0..3 {
             self.turn += 1;
@@ -135,10 +135,10 @@ impl Cluster {
                 asked += 1;
                 assert!(asked < 50, "a search ends");
                 let answer = self.offer(message, step.0, step.1);
-                search.record_result(step, answer);
+                search.record_result(step.1, answer);
             }
             verdict = search.outcome();
-            if matches!(verdict, SearchOutcome::Taken | SearchOutcome::NoMember) {
+            if !matches!(verdict, SearchOutcome::Full | SearchOutcome::Undecided) {
                 break;
             }
         }
@@ -301,7 +301,7 @@ fn messages_are_spread_evenly_over_connected_members() {
     ];
     let mut first = BTreeMap::new();
     for draw in 0..4_000 {
-        let mut search = MemberSearch::new(Qos::AtLeastOnce);
+        let mut search = MemberSearch::default();
         search.begin(&places, draw);
         let (place, worst) = search.next_step().expect("somebody");
         assert_eq!(worst, Free);
@@ -323,7 +323,7 @@ fn a_member_with_a_full_window_is_tried_last() {
             connected: 1,
         },
     ];
-    let mut search = MemberSearch::new(Qos::AtLeastOnce);
+    let mut search = MemberSearch::default();
     search.begin(&places, 0);
     let mut asked = Vec::new();
     while let Some(step) = search.next_step() {
@@ -333,8 +333,18 @@ fn a_member_with_a_full_window_is_tried_last() {
         } else {
             OfferResult::Full
         };
-        search.record_result(step, answer);
+        search.record_result(step.1, answer);
     }
     assert_eq!(asked, [Free, Free, Offline, Offline]);
     assert_eq!(search.outcome(), SearchOutcome::Full);
+}
+
+#[test]
+fn an_unknown_result_ends_the_search() {
+    let mut search = MemberSearch::default();
+    search.begin(&[1, 2].map(|at| MemberPlacement { at, connected: 1 }), 0);
+    search.record_result(Free, OfferResult::Unavailable);
+    search.record_result(Free, OfferResult::Unknown);
+    assert_eq!(search.next_step(), None);
+    assert_eq!(search.outcome(), SearchOutcome::Unconfirmed);
 }

@@ -13,9 +13,15 @@ use parking_lot::Mutex;
 use umbel_core::{
     ids::{ClientId, SessionEpoch},
     message::Qos,
+    time::Timestamp,
 };
 
-use super::{common::Common, delivery::Delivery};
+use super::{
+    common::Common,
+    delivery::Delivery,
+    lifetime::CLOCK_SKEW_TOLERANCE,
+    metrics::{self, DropReason},
+};
 
 const PUSHES_PER_SHARD: usize = 1_024;
 /// Bounds the cost of a large message.
@@ -25,10 +31,34 @@ struct RecentPush {
     fingerprint: u64,
     /// Equal messages within one attachment to the owner are separate publishes.
     generation: u64,
+    received_at: Timestamp,
+}
+
+#[derive(Default)]
+struct ShardPushes {
+    pushes: VecDeque<RecentPush>,
+    /// The latest receive time of an evicted push.
+    evicted_until: Timestamp,
+}
+
+/// The latest receive times of the downgraded messages that one connection got.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PushTimes {
+    generation: u64,
+    latest: Timestamp,
+    in_earlier_generations: Timestamp,
+}
+
+impl PushTimes {
+    pub(crate) const NONE: Self = Self {
+        generation: 0,
+        latest: Timestamp::from_millis(0),
+        in_earlier_generations: Timestamp::from_millis(0),
+    };
 }
 
 /// The last QoS 1 and 2 messages that each shard has pushed to this gateway at QoS 0.
-pub(super) struct DowngradedPushes(Box<[Mutex<VecDeque<RecentPush>>]>);
+pub(super) struct DowngradedPushes(Box<[Mutex<ShardPushes>]>);
 
 impl DowngradedPushes {
     pub(super) fn new(shards: u16) -> Self {
@@ -37,18 +67,19 @@ impl DowngradedPushes {
 }
 
 impl Common {
-    /// Records a push. Returns false if the connection got the message in an earlier generation.
+    /// Records a push. Returns false if the connection may have the message from an earlier generation.
     pub(super) fn record_push(
         &self,
         client: &ClientId,
         epoch: SessionEpoch,
         generation: u64,
+        times: &mut PushTimes,
         delivery: &Delivery,
     ) -> bool {
         let message = &delivery.message;
         let is_downgraded = delivery.qos == Qos::AtMostOnce && message.qos > Qos::AtMostOnce;
-        // Each SUBSCRIBE must get the retained message again.
-        if !is_downgraded || delivery.retain || self.is_standalone() {
+        // Each SUBSCRIBE must get the retained message again. Since 0.4, that copy has QoS 0 itself.
+        if !is_downgraded || self.is_standalone() || delivery.retain && !self.stores_retry_state() {
             return true;
         }
         let Some(recent) = self.downgraded.0.get(usize::from(self.shard_of(client).0)) else {
@@ -70,20 +101,40 @@ impl Common {
             .hash(&mut hasher);
         let fingerprint = hasher.finish();
 
+        if times.generation != generation {
+            times.generation = generation;
+            times.in_earlier_generations = times.latest;
+        }
         let mut recent = recent.lock();
         if recent
+            .pushes
             .iter()
             .any(|push| push.fingerprint == fingerprint && push.generation != generation)
         {
             return false;
         }
-        if recent.len() >= PUSHES_PER_SHARD {
-            recent.pop_front();
+        // The fingerprint may be evicted, and QoS 0 allows a loss but no duplicate. A time in the future
+        // comes from a clock that was set back since.
+        let horizon = times.in_earlier_generations.min(recent.evicted_until);
+        if horizon.millis() > 0
+            && message.received_at <= horizon
+            && horizon <= self.now() + CLOCK_SKEW_TOLERANCE
+        {
+            metrics::dropped(DropReason::NodeUnreachable, 1);
+            return false;
         }
-        recent.push_back(RecentPush {
+
+        if recent.pushes.len() >= PUSHES_PER_SHARD
+            && let Some(oldest) = recent.pushes.pop_front()
+        {
+            recent.evicted_until = recent.evicted_until.max(oldest.received_at);
+        }
+        recent.pushes.push_back(RecentPush {
             fingerprint,
             generation,
+            received_at: message.received_at,
         });
+        times.latest = times.latest.max(message.received_at);
         true
     }
 }

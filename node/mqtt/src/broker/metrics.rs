@@ -13,6 +13,8 @@ pub const PUBLISHED: &str = "umbel_mqtt_publishes_received_total";
 pub const DELIVERED: &str = "umbel_mqtt_publishes_sent_total";
 /// Messages not delivered to one client, by `reason`.
 pub const DROPPED: &str = "umbel_mqtt_messages_dropped_total";
+/// Internal retries that may have repeated an effect, by `cause`.
+pub const POSSIBLE_DUPLICATES: &str = "umbel_mqtt_possible_duplicates_total";
 /// Requests denied by a policy, by `action`.
 pub const REFUSED: &str = "umbel_mqtt_authorization_refusals_total";
 /// Requests of clients that were refused in part or as a whole, by `request` and `reason`.
@@ -57,6 +59,14 @@ pub fn describe() {
     // Start at zero, so that a rate shows the first increment.
     for reason in DropReason::iter() {
         counter!(DROPPED, "reason" => reason.label()).increment(0);
+    }
+    describe_counter!(
+        POSSIBLE_DUPLICATES,
+        "Internal retries that may have repeated a delivery or reordered a retained write, by cause"
+    );
+    for cause in DuplicateCause::iter() {
+        let label: &'static str = cause.into();
+        counter!(POSSIBLE_DUPLICATES, "cause" => label).increment(0);
     }
     describe_counter!(REFUSED, "Client requests denied by a policy, by action");
     describe_counter!(
@@ -126,6 +136,26 @@ impl DropReason {
 pub(crate) fn dropped(reason: DropReason, count: usize) {
     if count > 0 {
         counter!(DROPPED, "reason" => reason.label()).increment(count as u64);
+    }
+}
+
+#[derive(Clone, Copy, Debug, strum::IntoStaticStr, strum::EnumIter)]
+#[strum(serialize_all = "snake_case")]
+pub(crate) enum DuplicateCause {
+    /// The node of a clean member failed before it reported an acknowledgment.
+    MemberLost,
+    /// The offer of a message that no publisher resends timed out.
+    OfferUnconfirmed,
+    /// The message is older than the IDs that the receiver remembers.
+    WindowExceeded,
+    /// Receive times within the clock skew decided a retained retry that has no receipt.
+    RetainedOrder,
+}
+
+pub(crate) fn possible_duplicates(cause: DuplicateCause, count: usize) {
+    if count > 0 {
+        let label: &'static str = cause.into();
+        counter!(POSSIBLE_DUPLICATES, "cause" => label).increment(count as u64);
     }
 }
 

@@ -16,14 +16,22 @@ use umbel_core::{
     message::Message,
     time::Timestamp,
 };
-use umbel_storage::{ProposeError, Table, Write};
+use umbel_storage::{Boot, ProposeError, Table, Write};
 
-use super::{peers::routes::MessageId, rows};
+use super::{
+    metrics::{self, DuplicateCause},
+    peers::routes::MessageId,
+    rows,
+};
 
 /// Receipts per shard. A new owner reads them all before it serves the shard.
 const SLOTS: u16 = 2_048;
 /// Sessions in the receipts of all shards, at 8 bytes each. Covers two broadcasts to a million devices.
 const SESSIONS_MAX: usize = 1 << 21;
+/// The source of the receipts of retained writes. No node has this ID.
+const NO_GATEWAY: NodeId = NodeId(0);
+/// Bounds the cost of identifying a large retained message.
+const HASHED_BYTES_MAX: usize = 256;
 
 /// The identity of a message in the cluster. Part of the stored format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -41,6 +49,30 @@ impl Origin {
             gateway,
             id,
         }
+    }
+
+    /// Identifies a retained write, which has no message ID, by its FNV-1a hash.
+    pub(crate) fn of_retained(message: &Message) -> Self {
+        let publisher = message.publisher.as_ref().map_or("", ClientId::as_str);
+        let payload = message
+            .payload
+            .chunks(HASHED_BYTES_MAX)
+            .next()
+            .unwrap_or_default();
+        let mut count = 0xcbf2_9ce4_8422_2325_u64;
+        for part in [message.topic.as_bytes(), publisher.as_bytes(), payload] {
+            for byte in part.iter().copied().chain([0]) {
+                count = (count ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+            }
+        }
+        Self::new(
+            message,
+            NO_GATEWAY,
+            MessageId {
+                boot: Boot(0),
+                count,
+            },
+        )
     }
 
     /// Identifies a session in this message's receipts. The seed keeps a collision from recurring.
@@ -113,8 +145,8 @@ struct ShardReceipts {
     /// The sessions of the loaded receipts. They outlive their slots, because new messages can reach
     /// this owner before the requests to the former owner time out.
     inherited: BTreeMap<Key, Vec<u64>>,
-    /// Entries for a single session, as in a shared subscription, that are not known to be committed.
-    unconfirmed: BTreeMap<Key, u64>,
+    /// For each source, former owners may have evicted the receipts before this message.
+    horizons: BTreeMap<Source, MessageId>,
     sources: BTreeMap<Source, Usage>,
     free: VecDeque<u16>,
 }
@@ -132,7 +164,21 @@ impl ShardReceipts {
             receipts.insert(&row);
             receipts.inherited.insert(row.key(), row.receipt.sessions);
         }
-        receipts.unconfirmed.clear();
+        if receipts.free.is_empty() {
+            let largest = receipts
+                .sources
+                .values()
+                .map(|usage| usage.keys.len())
+                .max();
+            for (source, usage) in &receipts.sources {
+                // Eviction keeps the largest sources at about the same size.
+                if Some(usage.keys.len() + 2) >= largest
+                    && let Some((oldest, _)) = usage.keys.front()
+                {
+                    receipts.horizons.insert(*source, oldest.id);
+                }
+            }
+        }
         receipts
     }
 
@@ -145,13 +191,17 @@ impl ShardReceipts {
         usage.keys.push_back(row.key());
         usage.sessions += entry.session_count;
         self.entries.insert(row.key(), entry);
-        if let &[session] = row.receipt.sessions.as_slice() {
-            self.unconfirmed.insert(row.key(), session);
-        }
+    }
+
+    fn is_before_horizon(&self, receipt: &DeliveryReceipt) -> bool {
+        receipt.origin.gateway != NO_GATEWAY
+            && self
+                .horizons
+                .get(&receipt.source())
+                .is_some_and(|horizon| receipt.origin.id < *horizon)
     }
 
     fn confirm(&mut self, row: ReceiptRow) {
-        self.unconfirmed.remove(&row.key());
         if let Some(entry) = self.entries.get_mut(&row.key()) {
             entry.committed = row.receipt.sessions;
         }
@@ -159,7 +209,6 @@ impl ShardReceipts {
 
     /// Frees the slot of a rejected proposal, so that retries at a busy shard evict nothing.
     fn release(&mut self, row: &ReceiptRow) {
-        self.unconfirmed.remove(&row.key());
         if let Some(usage) = self.sources.get_mut(&row.receipt.source())
             && let Some(index) = usage.keys.iter().rposition(|key| *key == row.key())
             && let Some(entry) = self.entries.remove(&row.key())
@@ -174,7 +223,6 @@ impl ShardReceipts {
     fn evict(&mut self, size: fn(&Usage) -> usize) -> Option<u16> {
         let usage = self.sources.values_mut().max_by_key(|usage| size(usage))?;
         let (origin, slot) = usage.keys.pop_front()?;
-        self.unconfirmed.remove(&(origin, slot));
         usage.sessions -= self.entries.remove(&(origin, slot))?.session_count;
         Some(slot)
     }
@@ -221,20 +269,6 @@ impl Receipts {
             .collect()
     }
 
-    /// Returns deletions of the receipts that only this session has, unless they are known to be
-    /// committed. A purge deletes their rows, so a retry must be able to choose another group member.
-    pub(crate) fn delete_unconfirmed(&self, shard: ShardId, client: &ClientId) -> Vec<Write> {
-        let Some(receipts) = self.lock(shard) else {
-            return Vec::new();
-        };
-        receipts
-            .unconfirmed
-            .iter()
-            .filter(|((origin, _), session)| origin.session_hash(client) == **session)
-            .map(|((_, slot), _)| Write::delete(Table::Queue, rows::receipt_key(*slot)))
-            .collect()
-    }
-
     /// Assigns a slot to the receipt of a proposal, and passes the changes of rows to `write`. Returns
     /// `None` if the shard is not loaded in this term.
     pub(crate) fn reserve(
@@ -245,6 +279,10 @@ impl Receipts {
         mut write: impl FnMut(Write),
     ) -> Option<ReceiptRow> {
         let mut receipts = self.lock(shard).filter(|receipts| receipts.term == term)?;
+        metrics::possible_duplicates(
+            DuplicateCause::WindowExceeded,
+            receipts.is_before_horizon(&receipt).into(),
+        );
         while receipts.session_count() > SESSIONS_MAX / self.0.len() {
             let slot = receipts.evict(|usage| usage.sessions)?;
             receipts.free.push_back(slot);
@@ -287,8 +325,6 @@ impl Receipts {
 
 #[cfg(test)]
 mod tests {
-    use umbel_storage::Boot;
-
     use super::*;
 
     const SHARD: ShardId = ShardId(0);
@@ -358,23 +394,21 @@ mod tests {
     }
 
     #[test]
-    fn a_purge_deletes_only_the_unconfirmed_receipts_of_its_session() {
-        let receipts = Receipts::new(1);
-        let [member, other] = ["member", "other"].map(|id| ClientId::parse(id).unwrap());
-        let receipt = DeliveryReceipt {
-            origin: origin(1, 0),
+    fn a_new_owner_detects_a_message_from_before_a_full_window() {
+        let receipt = |count: u16| DeliveryReceipt {
+            origin: origin(1, count.into()),
             is_split: false,
-            sessions: vec![origin(1, 0).session_hash(&member)],
+            sessions: vec![7],
         };
-        let row = receipts.reserve(SHARD, Term::default(), receipt, drop);
-
-        assert_eq!(receipts.delete_unconfirmed(SHARD, &other), []);
-        assert_eq!(
-            receipts.delete_unconfirmed(SHARD, &member),
-            [Write::delete(Table::Queue, rows::receipt_key(0))]
-        );
-        receipts.settle(SHARD, Term::default(), row.unwrap(), Ok(()));
-        assert_eq!(receipts.delete_unconfirmed(SHARD, &member), []);
+        for slots in [10, SLOTS] {
+            let stored = (0..slots).map(|slot| ReceiptRow {
+                slot,
+                receipt: receipt(slot + 1),
+            });
+            let loaded = ShardReceipts::new(Term::default(), stored.collect());
+            assert_eq!(loaded.is_before_horizon(&receipt(0)), slots == SLOTS);
+            assert!(!loaded.is_before_horizon(&receipt(5_000)));
+        }
     }
 
     #[test]

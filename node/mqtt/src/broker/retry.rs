@@ -28,6 +28,8 @@ pub(crate) enum RetryPolicy {
     RetainOnly,
     /// Like [`Self::Never`], for an inbound bridge.
     Bridge,
+    /// Like [`Self::Never`], for an acknowledged message that moves to another group member.
+    Reassigned,
     /// Retry for a while. Used for the cluster's own messages, such as events and deltas, which no
     /// client retries. Waiting delays only the device concerned.
     WhileBusy,
@@ -69,9 +71,11 @@ impl RetryPolicy {
     /// that are never resent wait out a slow election.
     pub(crate) const fn owner_timeout(self) -> Duration {
         match self {
-            Self::Never | Self::NeverLegacyClient | Self::RetainOnly | Self::Bridge => {
-                Duration::from_secs(2)
-            },
+            Self::Never
+            | Self::NeverLegacyClient
+            | Self::RetainOnly
+            | Self::Bridge
+            | Self::Reassigned => Duration::from_secs(2),
             Self::WhileBusy => Duration::from_secs(6),
             Self::Will => Duration::from_mins(1),
         }
@@ -79,7 +83,10 @@ impl RetryPolicy {
 
     /// Returns whether a message keeps its place in a shard's queue during an outage.
     pub(crate) const fn outlasts_outage(self) -> bool {
-        matches!(self, Self::NeverLegacyClient | Self::Bridge)
+        matches!(
+            self,
+            Self::NeverLegacyClient | Self::Bridge | Self::Reassigned
+        )
     }
 
     /// Timeout for the delivery to a shard's sessions.

@@ -233,8 +233,12 @@ impl Routing {
         Ok(start_settled(Box::pin(async move {
             let mut tries = RetryPolicy::attempts();
             loop {
+                let write_receipt = change.write_receipt.take();
                 let (receipt, topic, version) = change.into_parts();
                 let outcome = receipt.await;
+                if let Some(write_receipt) = write_receipt {
+                    write_receipt.settle(&routing.common.receipts, outcome);
+                }
                 if outcome.is_ok() {
                     routing.retained.mark_committed(&topic, version);
                     return Settled::DONE;

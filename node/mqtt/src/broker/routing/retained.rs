@@ -22,6 +22,7 @@ use umbel_core::{
 };
 use umbel_storage::{ProposeError, Receipt, Table, Write};
 
+use self::superseded::WriteReceipt;
 use super::{
     retained_quota::{Amount, RetainQuotaError, Usage, holder, is_trusted},
     writers::Writers,
@@ -100,6 +101,7 @@ pub(crate) struct RetainedStore {
 pub(crate) struct Change {
     pub(crate) receipt: Receipt,
     pub(crate) topic: String,
+    pub(super) write_receipt: Option<WriteReceipt>,
     version: u64,
 }
 
@@ -142,6 +144,7 @@ impl RetainedStore {
             return Ok(Change {
                 receipt: Receipt::ready(outcome),
                 topic: message.topic.clone(),
+                write_receipt: None,
                 version: 0,
             });
         }
@@ -156,20 +159,23 @@ impl RetainedStore {
             };
             inner.insert(&message.topic, entry);
         }
-        let write = self.row(message);
+        let mut writes = vec![self.row(message)];
         inner.version += 1;
         inner.writers.record(message, Instant::now());
         if inner.writers.may_forget(Instant::now()) {
             inner.sweep_trigger.notify_one();
         }
         let shard = self.shard(&message.topic);
-        let receipt = match self.common.ledger.term(shard) {
-            Some(term) => self.common.ledger.propose(shard, term, vec![write]),
+        let term = self.common.ledger.term(shard);
+        let write_receipt = term.and_then(|term| self.add_receipt(message, term, &mut writes));
+        let receipt = match term {
+            Some(term) => self.common.ledger.propose(shard, term, writes),
             None => Receipt::ready(Err(ProposeError::NotOwner)),
         };
         Ok(Change {
             receipt,
             topic: message.topic.clone(),
+            write_receipt,
             version: inner.version,
         })
     }

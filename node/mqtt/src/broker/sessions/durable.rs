@@ -81,6 +81,7 @@ impl Sessions {
             metrics::dropped(DropReason::NotStored, rows.len());
         }
         for row in rows {
+            let is_shared = row.shared.is_some();
             let is_known = row.mailbox.settle(row.sequence, row.cost, outcome);
             if outcome == Err(ProposeError::Unknown) {
                 // The sender retries with a new row, so delete this one and its receipt in case they
@@ -104,6 +105,9 @@ impl Sessions {
                     self.delete_soon(&row.mailbox, row.sequence);
                 }
             }
+            if is_shared {
+                self.leftovers.release_row(row.mailbox.client());
+            }
         }
     }
 
@@ -111,13 +115,10 @@ impl Sessions {
     /// rows that were in flight then.
     pub(crate) fn purge(&self, mailbox: &Mailbox) {
         let prefix = rows::prefix(mailbox.client());
-        let receipts = &self.common.receipts;
-        let mut writes = receipts.delete_unconfirmed(mailbox.shard(), mailbox.client());
-        for table in [Table::Subscription, Table::Queue, Table::Inbound] {
-            writes.push(Write::delete_prefix(table, prefix.clone()));
-        }
+        let writes = [Table::Subscription, Table::Queue, Table::Inbound]
+            .map(|table| Write::delete_prefix(table, prefix.clone()));
 
-        let receipt = self.propose_for(mailbox, writes);
+        let receipt = self.propose_for(mailbox, writes.into());
         if tokio::runtime::Handle::try_current().is_ok() {
             let cleared = start(Box::pin(async move { Outcome::from(receipt.await) }));
             self.clearing.add(mailbox.client(), cleared);

@@ -82,7 +82,12 @@ impl Sessions {
 
 impl Queues for Sessions {
     fn offer(&self, mailbox: &Arc<Mailbox>, delivery: &Delivery) -> EnqueueResult {
-        self.offer_to(mailbox, delivery)
+        let result = self.offer_to(mailbox, delivery);
+        // Until `settle`, a purge would delete a row that another member needs, and leave its receipt.
+        if delivery.share.is_some() && matches!(result, EnqueueResult::ToStore { .. }) {
+            self.leftovers.hold_row(mailbox.client());
+        }
+        result
     }
 
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {

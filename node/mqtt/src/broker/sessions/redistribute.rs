@@ -87,7 +87,7 @@ impl From<Delivery> for Leftover {
 pub(crate) struct Leftovers {
     messages: AtomicUsize,
     bytes: AtomicUsize,
-    /// Number of pending rows per client. A running scan counts as one.
+    /// Number of shared rows per client that await their commit or another member. A running scan counts as one.
     rows: Mutex<BTreeMap<ClientId, usize>>,
 }
 
@@ -97,11 +97,11 @@ impl Leftovers {
         self.rows.lock().contains_key(client)
     }
 
-    fn hold_row(&self, client: &ClientId) {
+    pub(super) fn hold_row(&self, client: &ClientId) {
         *self.rows.lock().entry(client.clone()).or_default() += 1;
     }
 
-    fn release_row(&self, client: &ClientId) {
+    pub(super) fn release_row(&self, client: &ClientId) {
         let mut rows = self.rows.lock();
         if let Some(count) = rows.get_mut(client) {
             *count -= 1;

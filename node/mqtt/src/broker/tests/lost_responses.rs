@@ -19,11 +19,11 @@ use super::{
 use crate::broker::{retry::Attempt, rows};
 
 /// Node 1 owns [`SHARD`] in this term.
-const TERM: Term = Term(1);
+pub(super) const TERM: Term = Term(1);
 /// Eight rows fill a proposal, and 36 rows are a broadcast.
 const LARGE: usize = 120 << 10;
 
-async fn connect_readers(net: &TestCluster, count: usize, filter: &str) -> Vec<Client> {
+pub(super) async fn connect_readers(net: &TestCluster, count: usize, filter: &str) -> Vec<Client> {
     let mut readers = Vec::new();
     for name in names_in_shard(count) {
         let mut reader = net.connect(3, durable(&name)).await;
@@ -43,7 +43,7 @@ async fn expect_one_each(writer: &mut Client, readers: &mut [Client]) {
     expect_only(&["next"], readers).await;
 }
 
-async fn commit_one(net: &TestCluster, reported: Result<(), ProposeError>) {
+pub(super) async fn commit_one(net: &TestCluster, reported: Result<(), ProposeError>) {
     eventually("rows are proposed", || net.stalled(SHARD, TERM) > 0).await;
     let (writes, responder) = net.take_stalled(SHARD, TERM);
     net.ledger.propose(SHARD, TERM, writes).await.unwrap();
@@ -174,7 +174,7 @@ async fn an_unconfirmed_offer_to_a_local_member_follows_its_shard() {
     expect_one_each(&mut writer, &mut readers).await;
 }
 
-fn retained_now(net: &TestCluster, topic: &str, payload: &str) -> Message {
+pub(super) fn retained_now(net: &TestCluster, topic: &str, payload: &str) -> Message {
     Message {
         retain: true,
         received_at: net.broker(1).now(),
@@ -182,7 +182,7 @@ fn retained_now(net: &TestCluster, topic: &str, payload: &str) -> Message {
     }
 }
 
-async fn retained_payload(net: &TestCluster, topic: &str) -> bytes::Bytes {
+pub(super) async fn retained_payload(net: &TestCluster, topic: &str) -> bytes::Bytes {
     let stored = net.broker(1).retained_get(topic).await.expect("readable");
     stored.map(|message| message.payload).unwrap_or_default()
 }
@@ -237,25 +237,6 @@ async fn a_retry_replaces_a_retained_message_from_before_the_clock_was_set_back(
     net.ledger.refuse(None);
     expect_acks(1, &mut writer).await;
     assert_eq!(retained_payload(&net, &topic).await, "new");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_free_member_gets_a_qos_1_message_that_another_node_does_not_confirm() {
-    let net = TestCluster::new(3).await;
-    let mut first = net.connect(1, connect_as("first", V5)).await;
-    subscribe(&mut first, "$share/g/orders", Qos::AtLeastOnce).await;
-    net.converged().await;
-    let mut writer = net.connect(2, connect_as("writer", V3)).await;
-    net.lose_responses(2, 1);
-    writer.publish("orders", "1", Qos::AtLeastOnce);
-
-    let mut second = net.connect(3, connect_as("second", V5)).await;
-    subscribe(&mut second, "$share/g/orders", Qos::AtLeastOnce).await;
-    retry_for(3, &mut writer).await;
-    let began = tokio::time::Instant::now();
-    expect_acks(1, &mut writer).await;
-    assert!(began.elapsed() < Duration::from_secs(10), "simulated time");
-    assert_eq!(take(&mut second, 1).await.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -44,4 +44,5 @@ mod sessions;
 mod shared;
 mod shared_policies;
 mod slow;
+mod unconfirmed;
 mod wire;

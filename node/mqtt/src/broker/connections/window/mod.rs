@@ -26,6 +26,7 @@ use umbel_core::ids::{NodeId, Term};
 
 pub(crate) use self::{attach::AttachError, request::FilterResults};
 use crate::broker::{
+    downgraded::PushTimes,
     mailbox::{LinkProgress, Mailbox},
     peers::home::Acked,
 };
@@ -57,6 +58,7 @@ pub(crate) struct ProxyLink {
     pub(crate) sent: Option<u64>,
     /// Sequence numbers acknowledged while the proxy was not attached.
     late: Vec<u64>,
+    pub(crate) push_times: PushTimes,
     window: u16,
 }
 
@@ -129,6 +131,7 @@ impl ProxyLink {
             acked: 0,
             sent: None,
             late: Vec::new(),
+            push_times: PushTimes::NONE,
             window,
         }
     }

@@ -48,18 +48,25 @@ impl Connections {
         }
         link.received += items.len() as u64;
         link.sent = Some(sent);
+        let mut times = link.push_times;
         let outbound = state.outbound();
         outbound.set_sent(sent);
         let mut dropped = 0;
         for delivery in items.into_iter().map(Delivery::from) {
-            if self
-                .common
-                .record_push(&speaker.client, speaker.epoch, generation, &delivery)
-            {
+            if self.common.record_push(
+                &speaker.client,
+                speaker.epoch,
+                generation,
+                &mut times,
+                &delivery,
+            ) {
                 dropped += outbound.accept_pushed(delivery, &self.common.bounds);
             }
         }
         outbound.report_evicted(&speaker.client, &self.common.resends);
+        if let Some(link) = &mut state.link {
+            link.push_times = times;
+        }
         state.wake();
         drop(state);
         metrics::dropped(DropReason::QueueFull, dropped);

@@ -1,12 +1,22 @@
 //! Keeps a late or retried write from replacing a newer retained message or deletion.
 //!
-//! Only a retry compares receive times. A first attempt must not depend on the clocks of two gateways.
+//! A receipt identifies the retry of a committed write. Other retries compare receive times.
+//! A first attempt must not depend on the clocks of two gateways.
 
-use umbel_core::{message::Message, time::Timestamp};
-use umbel_storage::ProposeError;
+use umbel_core::{
+    ids::{ShardId, Term},
+    message::Message,
+    time::Timestamp,
+};
+use umbel_storage::{ProposeError, Write};
 
 use super::{Inner, RetainedStore};
-use crate::broker::{lifetime::CLOCK_SKEW_TOLERANCE, retry::Attempt};
+use crate::broker::{
+    lifetime::CLOCK_SKEW_TOLERANCE,
+    metrics::{self, DuplicateCause},
+    receipts::{DeliveryReceipt, Origin, ReceiptRow, Receipts},
+    retry::Attempt,
+};
 
 /// Number of committed deletions that are kept in memory. Only retries search them.
 const CLEARED_MAX: usize = 1_024;
@@ -16,6 +26,19 @@ const CLEARED_MAX: usize = 1_024;
 pub(super) struct Deletion {
     pub(super) version: u64,
     message: Message,
+}
+
+/// The receipt in the proposal of a retained write.
+pub(in crate::broker) struct WriteReceipt {
+    shard: ShardId,
+    term: Term,
+    row: ReceiptRow,
+}
+
+impl WriteReceipt {
+    pub(in crate::broker) fn settle(self, receipts: &Receipts, outcome: Result<(), ProposeError>) {
+        receipts.settle(self.shard, self.term, self.row, outcome);
+    }
 }
 
 impl Inner {
@@ -69,6 +92,44 @@ impl Inner {
 }
 
 impl RetainedStore {
+    pub(super) fn add_receipt(
+        &self,
+        message: &Message,
+        term: Term,
+        writes: &mut Vec<Write>,
+    ) -> Option<WriteReceipt> {
+        if !self.common.stores_retry_state() {
+            return None;
+        }
+        let receipt = DeliveryReceipt {
+            origin: Origin::of_retained(message),
+            is_split: false,
+            // The store is the only recipient.
+            sessions: vec![0],
+        };
+        let shard = self.shard(&message.topic);
+        let row = self
+            .common
+            .receipts
+            .reserve(shard, term, receipt, |write| writes.push(write))?;
+        Some(WriteReceipt { shard, term, row })
+    }
+
+    /// Returns whether an earlier attempt has committed. `latest` is the topic's last write.
+    fn has_receipt(&self, message: &Message, latest: Option<&Message>) -> bool {
+        // If a publisher sends A, B and A within a millisecond, the receipt may be that of the first A.
+        let is_ambiguous = latest.is_some_and(|latest| {
+            latest.publisher == message.publisher && latest.received_at == message.received_at
+        });
+        let shard = self.shard(&message.topic);
+        !is_ambiguous
+            && !self
+                .common
+                .receipts
+                .sessions(shard, Origin::of_retained(message))
+                .is_empty()
+    }
+
     /// Returns whether a committed write has replaced this version, or `None` while a newer write
     /// can still fail.
     pub(crate) fn is_replaced(&self, topic: &str, version: u64) -> Option<bool> {
@@ -100,6 +161,14 @@ impl RetainedStore {
             let deletion = inner.committed_deletion(&message.topic)?;
             Some(deletion.message.clone())
         });
+        let latest = inner.uncommitted(&message.topic).or(stored.as_ref());
+        if self.has_receipt(message, latest) {
+            return Some(Ok(()));
+        }
+
+        let is_unordered = !self.common.is_standalone()
+            && latest.is_some_and(|latest| is_within_skew(latest, message));
+        metrics::possible_duplicates(DuplicateCause::RetainedOrder, is_unordered.into());
         if stored.is_some_and(|stored| supersedes(&stored, message, now)) {
             return Some(Ok(()));
         }
@@ -107,6 +176,12 @@ impl RetainedStore {
         supersedes(inner.uncommitted(&message.topic)?, message, now)
             .then_some(Err(ProposeError::Unknown))
     }
+}
+
+fn is_within_skew(other: &Message, retried: &Message) -> bool {
+    other.payload != retried.payload
+        && other.received_at <= retried.received_at + CLOCK_SKEW_TOLERANCE
+        && retried.received_at <= other.received_at + CLOCK_SKEW_TOLERANCE
 }
 
 fn supersedes(other: &Message, retried: &Message, now: Timestamp) -> bool {

@@ -8,14 +8,19 @@ use std::{
 use parking_lot::Mutex;
 use umbel_core::ids::NodeId;
 
+use super::lanes::MESSAGES_MAX;
 use crate::broker::{
+    metrics::{self, DuplicateCause},
     peers::routes::{Dest, MessageId},
     ticket::{Outcome, Pending},
 };
 
-/// Message IDs kept per destination. Senders share them fairly, so that the traffic of other nodes does
+/// Message IDs kept per shard. Senders share them fairly, so that the traffic of other nodes does
 /// not evict the last IDs of a node whose link is down.
 const ENTRIES_PER_DEST_MAX: usize = 4_096;
+/// IDs kept per sender for this node's clean sessions. Covers the sender's whole retry queue, in which
+/// a message has up to two keys.
+const ENTRIES_PER_SENDER_MAX: usize = 2 * MESSAGES_MAX;
 
 /// Sender, message ID, and whether the delivery is for the topic's own device rather than the
 /// shard's sessions.
@@ -25,6 +30,14 @@ pub(in crate::broker) type DedupKey = (NodeId, MessageId, bool);
 struct DedupWindow {
     outcomes: BTreeMap<DedupKey, Pending>,
     order: BTreeMap<NodeId, VecDeque<DedupKey>>,
+    /// The newest evicted ID of each sender.
+    evicted: BTreeMap<NodeId, MessageId>,
+}
+
+impl DedupWindow {
+    fn may_have_evicted(&self, (sender, id, _): &DedupKey) -> bool {
+        self.evicted.get(sender).is_some_and(|newest| id <= newest)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -70,12 +83,26 @@ impl<const MAX: usize> RecentDeliveries<MAX> {
         let is_first = shard.outcomes.insert(name, outcome).is_none();
         if is_first {
             shard.order.entry(name.0).or_default().push_back(name);
+            metrics::possible_duplicates(
+                DuplicateCause::WindowExceeded,
+                shard.may_have_evicted(&name).into(),
+            );
         }
-        if shard.outcomes.len() > MAX
-            && let Some(longest) = shard.order.values_mut().max_by_key(|keys| keys.len())
-            && let Some(oldest) = longest.pop_front()
-        {
+
+        let overfull = match dest {
+            Dest::Node(_) => shard
+                .order
+                .get_mut(&name.0)
+                .filter(|keys| keys.len() > ENTRIES_PER_SENDER_MAX),
+            Dest::Shard(_) if shard.outcomes.len() > MAX => {
+                shard.order.values_mut().max_by_key(|keys| keys.len())
+            },
+            Dest::Shard(_) => None,
+        };
+        if let Some(oldest @ (sender, id, _)) = overfull.and_then(VecDeque::pop_front) {
             shard.outcomes.remove(&oldest);
+            let newest = shard.evicted.entry(sender).or_insert(id);
+            *newest = id.max(*newest);
         }
         is_first
     }
@@ -88,28 +115,49 @@ impl<const MAX: usize> RecentDeliveries<MAX> {
 
 #[cfg(test)]
 mod tests {
+    use umbel_core::ids::ShardId;
     use umbel_storage::Boot;
 
     use super::*;
 
+    fn key(node: u64, count: u64) -> DedupKey {
+        (
+            NodeId(node),
+            MessageId {
+                boot: Boot(1),
+                count,
+            },
+            false,
+        )
+    }
+
+    #[test]
+    fn a_gateway_recognizes_the_whole_retry_queue_of_each_sender() {
+        let recent: RecentDeliveries = RecentDeliveries::default();
+        for is_first in [true, false] {
+            for count in 0..3 * MESSAGES_MAX as u64 {
+                let done = Pending::Ready(Outcome::Done);
+                assert_eq!(
+                    recent.remember(Dest::Node(NodeId(3)), key(count % 3, count), done),
+                    is_first
+                );
+            }
+        }
+    }
+
     #[test]
     fn a_busy_sender_does_not_evict_the_ids_of_a_silent_one() {
         let recent: RecentDeliveries = RecentDeliveries::default();
-        let dest = Dest::Node(NodeId(3));
-        let key = |node, count| {
-            (
-                NodeId(node),
-                MessageId {
-                    boot: Boot(1),
-                    count,
-                },
-                false,
-            )
-        };
+        let dest = Dest::Shard(ShardId(3));
         recent.remember(dest, key(1, 0), Pending::Ready(Outcome::Done));
         for count in 0..5_000 {
             recent.remember(dest, key(2, count), Pending::Ready(Outcome::Done));
         }
         assert!(recent.contains(dest, &key(1, 0)) && !recent.contains(dest, &key(2, 0)));
+
+        let windows = recent.0.lock();
+        let evicted =
+            [key(1, 0), key(2, 0), key(2, 5_000)].map(|id| windows[&dest].may_have_evicted(&id));
+        assert_eq!(evicted, [false, true, false]);
     }
 }

@@ -31,7 +31,7 @@ const NODE_BATCH_BYTES: usize = 128 * 1024;
 
 /// Limit per shard or node, together with `BYTES_MAX`. Beyond it, publishers get a retryable error
 /// or the node is abandoned.
-const MESSAGES_MAX: usize = 10_000;
+pub(super) const MESSAGES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Limit over all queues, for when many shards have no owner.

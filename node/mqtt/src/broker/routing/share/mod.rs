@@ -66,21 +66,20 @@ impl Routing {
                 all = all.and(Pending::Ready(self.share_at_most_once(&letter, &filter)));
                 continue;
             }
-            let search = MemberSearch::new(message.qos);
-            all = all.and(Arc::clone(self).share_with_group(letter, filter, search, otherwise));
+            all = all.and(Arc::clone(self).share_with_group(letter, filter, otherwise));
         }
         all
     }
 
-    /// A retry continues the search with the same message ID.
+    /// After an unconfirmed offer, only the publisher may retry.
     fn share_with_group(
         self: Arc<Self>,
         letter: Envelope,
         filter: Filter,
-        mut search: MemberSearch<MemberLocation>,
         otherwise: Outcome,
     ) -> Pending {
         start_settled(Box::pin(async move {
+            let mut search = MemberSearch::default();
             let outcome = self.find_member(&letter, &filter, &mut search).await;
             match outcome {
                 Outcome::NoMatch => {
@@ -98,8 +97,11 @@ impl Routing {
                 },
                 Outcome::Unavailable => metrics::dropped(DropReason::NodeUnreachable, 1),
             }
+            if search.outcome() == SearchOutcome::Unconfirmed {
+                return Settled::FAILED;
+            }
             Settled::or_retry(outcome, move |_| {
-                self.share_with_group(letter, filter, search, otherwise)
+                self.share_with_group(letter, filter, otherwise)
             })
         }))
     }
@@ -179,7 +181,7 @@ impl Routing {
     /// response.
     fn share_at_most_once(self: &Arc<Self>, letter: &Envelope, filter: &Filter) -> Outcome {
         let mut is_denied = false;
-        let mut search = MemberSearch::new(Qos::AtMostOnce);
+        let mut search = MemberSearch::default();
         search.begin(&self.locate_members(filter).places, self.router.next_turn());
         while let Some((at, worst)) = search.next_step() {
             let dest = match at {
@@ -220,8 +222,8 @@ impl Routing {
         message: &Arc<Message>,
         filter: &Filter,
     ) -> Outcome {
-        let letter = self.new_envelope(message, RetryPolicy::Never);
-        self.find_member(&letter, filter, &mut MemberSearch::new(message.qos))
+        let letter = self.new_envelope(message, RetryPolicy::Reassigned);
+        self.find_member(&letter, filter, &mut MemberSearch::default())
             .await
     }
 
@@ -231,8 +233,8 @@ impl Routing {
         message: &Arc<Message>,
         filter: &Filter,
     ) -> Outcome {
-        let letter = self.new_envelope(message, RetryPolicy::Never);
-        let mut search = MemberSearch::new(message.qos);
+        let letter = self.new_envelope(message, RetryPolicy::Reassigned);
+        let mut search = MemberSearch::default();
         let places = self.locate_members(filter).places;
         search.begin(&places, self.router.next_turn());
         while let Some(step) = search.next_step()
@@ -242,9 +244,10 @@ impl Routing {
         }
         match search.outcome() {
             SearchOutcome::Taken => Outcome::Done,
-            SearchOutcome::NoMember | SearchOutcome::Full | SearchOutcome::Undecided => {
-                Outcome::NoMatch
-            },
+            SearchOutcome::NoMember
+            | SearchOutcome::Full
+            | SearchOutcome::Undecided
+            | SearchOutcome::Unconfirmed => Outcome::NoMatch,
         }
     }
 
@@ -266,6 +269,7 @@ impl Routing {
             }
             let refusal = match search.outcome() {
                 SearchOutcome::Taken => return Outcome::Done,
+                SearchOutcome::Unconfirmed => return Outcome::Unavailable,
                 SearchOutcome::NoMember if self.has_seen_all(&seen) => return Outcome::NoMatch,
                 SearchOutcome::NoMember | SearchOutcome::Undecided => Outcome::Unavailable,
                 SearchOutcome::Full => Outcome::QuotaExceeded,

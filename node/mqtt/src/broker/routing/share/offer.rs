@@ -15,11 +15,13 @@ use super::{MemberLocation, remote_inflight::BackupState};
 use crate::broker::{
     delivery::Delivery,
     mailbox::{EnqueueResult, Mailbox},
+    metrics::{self, DuplicateCause},
     peers::{
         PeerRequest, PeerResponse,
         routes::{Dest, Picked, RouteRequest, RouteResponse},
     },
     receipts::Origin,
+    retry::RetryPolicy,
     routing::{
         Routing,
         router::Receiver,
@@ -28,10 +30,10 @@ use crate::broker::{
     ticket::{Outcome, Pending},
 };
 
-/// Time for which an offer with an unknown result is repeated. Outlasts a failover, and ends before a
-/// session stops retrying.
+/// Minimum time for which an offer with an unknown result is repeated. Outlasts a failover.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(100);
+const CONFIRM_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The result of offering a message to local members.
 pub(super) enum LocalOffer {
@@ -84,21 +86,18 @@ impl Offer<'_> {
             None | Some(BackupState::Accepted) => OfferResult::Taken,
             Some(BackupState::Offering) if is_alive => result,
             // A clean session ends with its node, so the search must continue, even at QoS 2.
-            Some(BackupState::Offering | BackupState::NodeLost) => OfferResult::Unavailable,
+            Some(BackupState::Offering | BackupState::NodeLost) => {
+                let may_have_it = matches!(result, OfferResult::Taken | OfferResult::Unknown);
+                metrics::possible_duplicates(DuplicateCause::MemberLost, may_have_it.into());
+                OfferResult::Unavailable
+            },
         }
     }
 
     /// Repeats an offer with an unknown result, so that no second member gets the message.
     async fn confirm(&self) -> OfferResult {
-        // A shard's next owner can decide. For a silent gateway, QoS 1 prefers a duplicate to a delay.
-        let timeout = if matches!(self.dest, Dest::Shard(_))
-            || self.envelope.message.qos == Qos::ExactlyOnce
-        {
-            CONFIRM_TIMEOUT
-        } else {
-            self.envelope.policy.owner_timeout().min(CONFIRM_TIMEOUT)
-        };
-        let until = Instant::now() + timeout;
+        let began = Instant::now();
+        let until = began + self.envelope.policy.delivery_timeout().max(CONFIRM_TIMEOUT);
         let process = match self.dest {
             Dest::Node(node) => match self.routing.boot_for_backup(node) {
                 Some(boot) => Some((node, boot)),
@@ -117,7 +116,7 @@ impl Offer<'_> {
             if !matches!(result, OfferResult::Unknown | OfferResult::Unavailable) {
                 return result;
             }
-            sleep(CONFIRM_INTERVAL).await;
+            sleep((began.elapsed() / 20).clamp(CONFIRM_INTERVAL, CONFIRM_INTERVAL_MAX)).await;
         }
         OfferResult::Unknown
     }
@@ -148,7 +147,7 @@ impl Routing {
         self: &Arc<Self>,
         envelope: &Envelope,
         filter: &Filter,
-        (mut at, worst): (MemberLocation, MemberReadiness),
+        (at, worst): (MemberLocation, MemberReadiness),
         search: &mut MemberSearch<MemberLocation>,
     ) {
         let offer_to = |dest| Offer {
@@ -160,7 +159,7 @@ impl Routing {
         };
         if let MemberLocation::Remote(dest) = at {
             let result = offer_to(dest).send_with_backup().await;
-            search.record_result((at, worst), result);
+            search.record_result(worst, continue_if_never_resent(envelope, result));
             return;
         }
 
@@ -173,11 +172,7 @@ impl Routing {
             LocalOffer::Accepted(dest, commit) => match commit.outcome().await {
                 // The shard is at capacity, not the member's queue.
                 Outcome::QuotaExceeded => OfferResult::Unavailable,
-                Outcome::Unavailable => {
-                    // Only this destination recognizes the message, so a later round must return to it.
-                    at = MemberLocation::Remote(dest);
-                    Box::pin(offer_to(dest).confirm()).await
-                },
+                Outcome::Unavailable => Box::pin(offer_to(dest).confirm()).await,
                 outcome @ (Outcome::Done | Outcome::NoMatch | Outcome::TooLarge) => {
                     answer_of(outcome)
                 },
@@ -185,7 +180,7 @@ impl Routing {
             LocalOffer::Full => OfferResult::Full,
             LocalOffer::NoMember | LocalOffer::Denied => OfferResult::NoMember,
         };
-        search.record_result((at, worst), result);
+        search.record_result(worst, continue_if_never_resent(envelope, result));
     }
 
     /// Offers a message to local members that satisfy `holds` and are at least as ready as `worst`.
@@ -265,6 +260,21 @@ impl Routing {
             EnqueueResult::Absent => LocalOffer::NoMember,
         }
     }
+}
+
+/// Lets the search continue after an unconfirmed offer, if a failure would lose the message.
+fn continue_if_never_resent(envelope: &Envelope, result: OfferResult) -> OfferResult {
+    let is_reassigned = envelope.policy == RetryPolicy::Reassigned;
+    let must_continue = match envelope.message.qos {
+        Qos::AtMostOnce => false,
+        Qos::AtLeastOnce => is_reassigned || envelope.policy.retries(),
+        Qos::ExactlyOnce => is_reassigned,
+    };
+    if result == OfferResult::Unknown && must_continue {
+        metrics::possible_duplicates(DuplicateCause::OfferUnconfirmed, 1);
+        return OfferResult::Unavailable;
+    }
+    result
 }
 
 /// Maps the outcome of a member's enqueue or commit.

@@ -19,6 +19,7 @@ use umbel_storage::{Boot, Reachability};
 
 use crate::broker::{
     delivery::{BackupLocation, Delivery, Share, cost},
+    metrics::{self, DuplicateCause},
     peers::{
         PeerRequest, PeerResponse,
         routes::{self as words, MessageId},
@@ -179,6 +180,7 @@ impl Routing {
     /// Takes the messages of members on failed nodes, for redelivery.
     pub(crate) fn reclaim(&self, is_lost: impl Fn(NodeId, Boot) -> bool) -> Vec<Delivery> {
         let lost = self.lent.lost(is_lost);
+        metrics::possible_duplicates(DuplicateCause::MemberLost, lost.len());
         if !lost.is_empty() {
             tracing::info!(
                 messages = lost.len(),

@@ -24,7 +24,11 @@ use std::{
 };
 
 use tokio::time;
-use umbel_core::{ids::SessionEpoch, message::Message, topic::Filter};
+use umbel_core::{
+    ids::SessionEpoch,
+    message::{Message, Qos},
+    topic::Filter,
+};
 
 pub(crate) use self::pending::Backfill;
 use self::pending::{Next, ShardCursor};
@@ -167,7 +171,12 @@ impl Sessions {
             state.with_backfill(|owed| owed.put_back(delivery.message));
             return BackfillStep::QueueFull;
         }
-        let delivered = mailbox.enqueue(&mut state, delivery.clone(), &self.common);
+        let mut queued = delivery.clone();
+        if queued.qos == Qos::AtMostOnce && mailbox.is_durable() {
+            // The gateway would otherwise treat the copy as the repetition of a downgraded message.
+            Arc::make_mut(&mut queued.message).qos = Qos::AtMostOnce;
+        }
+        let delivered = mailbox.enqueue(&mut state, queued, &self.common);
         let is_young = delivery.message.received_at + LIVE_DELAY_MAX > self.common.now();
         if is_young && delivered.is_accepted() {
             state.with_backfill(|owed| owed.record_backfilled(&delivery, kept));

@@ -169,6 +169,7 @@ impl Sessions {
         else {
             return;
         };
+        let mut times = link.push_times;
         let mut dropped = 0;
         if let Some(outbound) = state.outbound_if_any() {
             let sent = outbound.sent();
@@ -176,15 +177,21 @@ impl Sessions {
             while let Some(next) = self.next_permitted(home, state, gateway.window) {
                 let taker = there.outbound();
                 taker.set_sent(sent);
-                if self
-                    .common
-                    .record_push(home.client(), home.epoch(), gateway.generation, &next)
-                {
+                if self.common.record_push(
+                    home.client(),
+                    home.epoch(),
+                    gateway.generation,
+                    &mut times,
+                    &next,
+                ) {
                     dropped += taker.accept_pushed(next, &self.common.bounds);
                 }
                 taker.report_evicted(window.client(), &self.common.resends);
                 gateway.pushed += 1;
             }
+        }
+        if let Some(link) = &mut there.link {
+            link.push_times = times;
         }
         state.shrink_if_idle();
         there.hungry |= state.wants_refill(&self.common.bounds);
