@@ -21,6 +21,8 @@ const OWNED_ENTRIES: &[&str] = &[
     "certificates",
     "cluster",
     "history",
+    "history-in-clickhouse",
+    "history-in-s3",
     "history-spool",
     "local-admin-token",
     "lock",

@@ -154,3 +154,24 @@ fn an_export_includes_unregistered_ids_and_an_erasure_removes_a_device_from_clic
     );
     erase_and_continue(node);
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_erasure_stays_pending_while_a_disabled_store_has_files() {
+    let cluster = start("[history]\nenabled = false\n");
+    let node = cluster.node(0);
+    let files = node.folder().join("data/history");
+    fs::create_dir_all(files.join("samples")).unwrap();
+    fs::write(files.join("samples/1.journal"), "oven").unwrap();
+
+    erase(node, "oven");
+    eventually("the task logs the cause", || {
+        node.log()
+            .contains("set `history.enabled` again")
+            .then_some(())
+    });
+    assert_eq!(get(node, "devices/oven/history/erasure")["purged"], false);
+
+    fs::remove_dir_all(files).unwrap();
+    wait_for_purge(node, "oven");
+}

@@ -15,6 +15,7 @@ use super::{
     rpc::{AppendAudit, ListAudit, WithdrawAudit},
 };
 use crate::{
+    erasure::{LOG_SHARD, rpc::RedactAudit},
     model::{AuditPage, EntryPage, Refused},
     router::FleetRouter,
     rpc::{
@@ -122,11 +123,49 @@ impl FleetRouter {
         };
         let (pages, missing) = inner.gather(request).await?;
         let EntryPage { entries, next } = merge_pages(pages, limit);
-        Ok(AuditPage {
+        let mut page = AuditPage {
             entries,
             next,
             missing,
-        })
+        };
+        Box::pin(self.hide_erased_values(&mut page)).await;
+        Ok(page)
+    }
+
+    /// Without the erasure log, omits the entries with shadow values and reports its shard as missing.
+    async fn hide_erased_values(&self, page: &mut AuditPage) {
+        let has_values = |entry: &Entry| entry.shadow_device().is_some();
+        if !self.0.supports::<RedactAudit>() || !page.entries.iter().any(has_values) {
+            return;
+        }
+
+        let is_loaded =
+            self.refresh_erasures().await.is_ok() || self.local().load_local_erasures().is_ok();
+        for entry in &mut page.entries {
+            self.local().redact_entry(entry);
+        }
+        if !is_loaded {
+            page.entries.retain(|entry| !has_values(entry));
+            if !page.missing.contains(&LOG_SHARD) {
+                page.missing.insert(0, LOG_SHARD);
+            }
+        }
+    }
+
+    /// Removes the values of the erasures up to `position` from one page of a shard's entries.
+    /// Returns the cursor of the next page.
+    pub async fn redact_audit(
+        &self,
+        shard: ShardId,
+        position: u64,
+        before: Option<AuditId>,
+    ) -> Result<Option<AuditId>, Refused> {
+        Box::pin(self.0.call(RedactAudit {
+            shard,
+            position,
+            before,
+        }))
+        .await
     }
 }
 

@@ -28,6 +28,8 @@ const SCAN_MAX: usize = 20_000;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Rows read from a shard at once.
 const ROWS: std::ops::RangeInclusive<usize> = 8..=256;
+/// Rows per redaction. At 10 KiB each, they fit in one log entry.
+const REDACTION_PAGE: usize = if cfg!(test) { 2 } else { 256 };
 /// Readers do not see a provisional entry at first, because its request is probably still running.
 const PROVISIONAL_HIDDEN_FOR: Duration = Duration::from_secs(2);
 /// The `count` of a provisional entry. The final entry has a higher one, and so wins over it.
@@ -43,8 +45,10 @@ impl LocalFleet {
         let shard = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
         let term = shard.term()?;
         let row = |entry: &Entry| {
-            let value = codec::encode(FORMAT, entry).map_err(|_too_large| Refused::TooLarge)?;
-            Ok(Write::put(Table::Audit, entry.stamp.key(), value))
+            // An entry from a retry queue can arrive after the redaction has passed its key.
+            let mut entry = entry.clone();
+            self.redact_entry(&mut entry);
+            put_entry(&entry)
         };
         let rows = entries.iter().map(row).collect::<Result<_, Refused>>()?;
         let noted = self.common.ledger.propose(shard.id, term, rows).await;
@@ -56,6 +60,53 @@ impl LocalFleet {
         let rows = vec![Write::delete(Table::Audit, id.key())];
         Ok(self.common.ledger.propose(shard, term, rows).await?)
     }
+
+    /// Applies this node's copy of the erasure log. Returns whether the entry changed.
+    pub(super) fn redact_entry(&self, entry: &mut Entry) -> bool {
+        entry.redact(|device| self.erasures().read().cutoff(device))
+    }
+
+    /// See [`crate::FleetRouter::redact_audit`].
+    pub(crate) async fn redact_audit(
+        &self,
+        shard: ShardId,
+        position: u64,
+        before: Option<AuditId>,
+    ) -> Result<Option<AuditId>, Refused> {
+        let is_behind = || self.erasures().read().progress().recorded < position;
+        if is_behind() && (self.load_local_erasures().is_err() || is_behind()) {
+            return Err(Refused::Unavailable);
+        }
+        let shard = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
+        let mut guard = shard.erasures.lock(&shard).await?;
+        if before.is_none() {
+            // A barrier for entries that were proposed before the erasure. No row has this key.
+            guard.commit(vec![Write::delete(Table::Audit, [0])]).await?;
+        }
+
+        let start = before.map_or_else(Vec::new, |id| id.key().to_vec());
+        let mut source = Source {
+            shard: &shard,
+            rows: VecDeque::new(),
+            after: Some(start),
+        };
+        source.fill(REDACTION_PAGE)?;
+        let next = source.rows.get(REDACTION_PAGE - 1).map(|entry| entry.stamp);
+
+        let mut writes = Vec::new();
+        for entry in &mut source.rows {
+            if self.redact_entry(entry) {
+                writes.push(put_entry(entry)?);
+            }
+        }
+        guard.commit(writes).await?;
+        Ok(next)
+    }
+}
+
+fn put_entry(entry: &Entry) -> Result<Write, Refused> {
+    let value = codec::encode(FORMAT, entry).map_err(|_too_large| Refused::TooLarge)?;
+    Ok(Write::put(Table::Audit, entry.stamp.key(), value))
 }
 
 /// Buffered cursor over one shard's entries.
@@ -107,7 +158,7 @@ pub(super) fn page(
             after: Some(after.clone()),
         })
         .collect();
-    let now = shards.first().map(|shard| shard.common.clock.wall());
+    let now = shards.first().map(|shard| shard.common.clock.shared());
     let is_hidden = |entry: &Entry| {
         entry.count == PROVISIONAL
             && now.is_some_and(|now| now.since(entry.stamp.at) < PROVISIONAL_HIDDEN_FOR)

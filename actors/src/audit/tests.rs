@@ -15,7 +15,7 @@ use crate::{
     AuditPage, Refused,
     ports::Clock as _,
     tests::{
-        eventually,
+        device, eventually,
         router::net::{SHARDS, TestCluster},
         wire_format,
     },
@@ -240,4 +240,76 @@ async fn audit_row_encoding_is_stable() {
         "6e676506646576696365010164010164c80001027b7d01",
     );
     assert_eq!(hex::encode(value), entry);
+}
+
+fn shadow_entry(net: &TestCluster, number: u64, id: &str, value: &str) -> Entry {
+    let values = Some(format!(r#"{{"desired":{{"owner":"{value}"}}}}"#));
+    Entry {
+        kind: "shadow".to_owned(),
+        device: Some(id.to_owned()),
+        before: values.clone(),
+        after: values,
+        ..entry(net, number)
+    }
+}
+
+#[tokio::test]
+async fn an_erasure_hides_and_then_removes_only_the_earlier_shadow_values_of_its_device() {
+    let net = TestCluster::new(2).await;
+    let router = net.router(2);
+    let mut expected = vec![
+        shadow_entry(&net, 90_000, "oven", "later"),
+        shadow_entry(&net, 20_000, "lamp", "other"),
+        Entry {
+            kind: "device".to_owned(),
+            ..shadow_entry(&net, 10_000, "oven", "registry")
+        },
+    ];
+    let erased = [5_000, 4_000, 3_000].map(|number| shadow_entry(&net, number, "oven", "secret"));
+    router
+        .append_audit([expected.as_slice(), erased.as_slice()].concat())
+        .await
+        .unwrap();
+    expected.extend(erased.iter().map(|original| Entry {
+        before: None,
+        after: Some(r#"{"erased":true}"#.to_owned()),
+        ..original.clone()
+    }));
+    let is_stored = || {
+        (0..SHARDS)
+            .flat_map(|shard| {
+                net.ledger
+                    .scan(ShardId(shard), Table::Audit, &[], None, 100)
+                    .unwrap()
+            })
+            .any(|(_, row)| String::from_utf8_lossy(&row).contains("secret"))
+    };
+
+    let cutoff = entry(&net, 30_000).stamp.at;
+    let position = router
+        .record_erasure(&device("oven"), cutoff)
+        .await
+        .unwrap()
+        .number;
+    assert_eq!(
+        page(&net, Filter::default(), None, 10).await.entries,
+        expected
+    );
+    assert!(is_stored());
+
+    router.refresh_erasures().await.unwrap();
+    for shard in (0..SHARDS).map(ShardId) {
+        let mut before = None;
+        while let Some(next) = router.redact_audit(shard, position, before).await.unwrap() {
+            before = Some(next);
+        }
+    }
+    assert!(!is_stored());
+    assert_eq!(
+        page(&net, Filter::default(), None, 10).await.entries,
+        expected
+    );
+
+    router.append_audit(erased.into()).await.unwrap();
+    assert!(!is_stored(), "a late retry stores no values");
 }

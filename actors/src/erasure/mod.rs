@@ -10,4 +10,4 @@ mod tests;
 
 use umbel_core::ids::ShardId;
 
-const LOG_SHARD: ShardId = ShardId(0);
+pub(crate) const LOG_SHARD: ShardId = ShardId(0);

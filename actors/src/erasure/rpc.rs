@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    ids::{DeviceId, NodeId},
+    audit::AuditId,
+    ids::{DeviceId, NodeId, ShardId},
     streams::{Erasure, ErasurePage},
     time::Timestamp,
 };
@@ -21,6 +22,7 @@ requests! {
         Read(ReadErasures) since V0_4,
         Advance(AdvanceErasures) since V0_4,
         Clear(ClearDevice) since V0_4,
+        Redact(RedactAudit) since V0_4,
     }
 }
 
@@ -30,6 +32,7 @@ responses! {
         Recorded(Erasure),
         Page(ErasurePage),
         Done(()),
+        Cursor(Option<AuditId>),
     }
 }
 
@@ -115,5 +118,26 @@ impl Rpc for ClearDevice {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         Box::pin(owner::clear(fleet, self.erasure)).await
+    }
+}
+
+/// Removes erased shadow values from a page of audit entries. Idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RedactAudit {
+    pub(crate) shard: ShardId,
+    /// The owner rejects the request until its copy of the log reaches this position.
+    pub(crate) position: u64,
+    pub(crate) before: Option<AuditId>,
+}
+
+impl Rpc for RedactAudit {
+    type Reply = Option<AuditId>;
+
+    fn target(&self) -> Target<'_> {
+        Target::Shard(self.shard)
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        Box::pin(fleet.redact_audit(self.shard, self.position, self.before)).await
     }
 }

@@ -1,11 +1,11 @@
 //! The erasure log. The tests of streams cover the latest values.
 
-use umbel_core::time::Timestamp;
+use umbel_core::{ids::NodeId, streams::ScrubStep, time::Timestamp};
 use umbel_storage::{Table, ledger::Ledger as _};
 
 use super::{
     LOG_SHARD,
-    rpc::{AdvanceErasures, ClearDevice, ErasureRequest, ReadErasures, RecordErasure},
+    rpc::{AdvanceErasures, ClearDevice, ErasureRequest, ReadErasures, RecordErasure, RedactAudit},
 };
 use crate::tests::{device, router::net::TestCluster, wire_format::hex};
 
@@ -55,7 +55,13 @@ async fn row_and_rpc_encodings_are_stable() {
         purged: 2,
         expired: 1,
     };
+    let redact = RedactAudit {
+        shard: LOG_SHARD,
+        position: 5,
+        before: None,
+    };
     for (request, bytes) in [
+        (ErasureRequest::Redact(redact), "04000500"),
         (ErasureRequest::Record(record), "00016105"),
         (ErasureRequest::Read(ReadErasures { after: 3 }), "0103"),
         (ErasureRequest::Advance(advance), "020201"),
@@ -74,4 +80,26 @@ async fn a_repeated_erasure_replaces_the_entry_and_keeps_the_latest_cutoff() {
     }
     let rows = net.ledger.scan(LOG_SHARD, Table::Erasure, b"e", None, 10);
     assert_eq!(rows.unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn the_next_owner_resumes_an_unfinished_scrub() {
+    let net = TestCluster::new(2).await;
+    net.set_owner(LOG_SHARD, Some(1));
+    net.wait_until_served().await;
+    let first = net.router(1);
+    let mut scrub = first.local().resume_scrub(5).await.unwrap();
+    scrub.finished.insert((ScrubStep::Compact, NodeId(2)));
+    first.local().save_scrub(&scrub).await.unwrap();
+    let row = net.ledger.get(LOG_SHARD, Table::Erasure, b"s").unwrap();
+    assert_eq!(row, Some(vec![1, 5, 1, 0, 2]));
+
+    net.set_owner(LOG_SHARD, Some(2));
+    net.wait_until_served().await;
+    let second = net.router(2);
+    assert_eq!(second.local().resume_scrub(9).await, Ok(scrub));
+
+    second.local().mark_scrubbed(5).await.unwrap();
+    let next = second.local().resume_scrub(9).await.unwrap();
+    assert_eq!((next.target, next.finished.len()), (9, 0));
 }

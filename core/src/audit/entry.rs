@@ -10,6 +10,8 @@ use crate::time::Timestamp;
 pub const DIFF_BYTES_MAX: usize = 4 << 10;
 /// Maximum size of the other strings. Longer ones are truncated.
 pub const TEXT_BYTES_MAX: usize = 256;
+/// Replaces erased values. The difference of a shadow has no such top-level field.
+const ERASED: &str = r#"{"erased":true}"#;
 
 /// The unique, time-ordered ID of an entry.
 #[derive(
@@ -119,6 +121,27 @@ impl Entry {
         self.before = self.before.filter(|part| part.len() <= DIFF_BYTES_MAX);
         self.after = self.after.filter(|part| part.len() <= DIFF_BYTES_MAX);
         self
+    }
+
+    /// Returns the device whose shadow values the entry contains.
+    pub fn shadow_device(&self) -> Option<&str> {
+        let has_values =
+            self.before.is_some() || self.after.as_deref().is_some_and(|after| after != ERASED);
+        self.device
+            .as_deref()
+            .filter(|_| has_values && self.kind == "shadow")
+    }
+
+    /// Removes shadow values from before their device's cutoff. Returns whether the entry changed.
+    pub fn redact(&mut self, cutoff: impl FnOnce(&str) -> Timestamp) -> bool {
+        let is_erased = self
+            .shadow_device()
+            .is_some_and(|device| self.stamp.at < cutoff(device));
+        if is_erased {
+            self.before = None;
+            self.after = Some(ERASED.to_owned());
+        }
+        is_erased
     }
 
     /// Estimates the size in bytes.

@@ -45,6 +45,7 @@ pub use report::{
     EVENT_BYTES_MAX, Event, METRIC_BYTES_MAX, READINGS_MAX, ReadingError, Readings, Report,
     is_metric_name, unwrapped_name,
 };
+pub use scrub::{ScrubProgress, ScrubStep};
 pub use status::{Failure, Status};
 
 pub(crate) use decoder::{Format, prefixed, trim_payload};

@@ -1,9 +1,26 @@
 //! The schedule for the removal of erased bytes from the files of the shards.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
+
+use serde::{Deserialize, Serialize};
 
 use super::ErasureLog;
-use crate::time::Timestamp;
+use crate::{ids::NodeId, time::Timestamp};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ScrubStep {
+    /// Runs on all nodes first, so that a rewritten node receives no old snapshot.
+    Compact,
+    Rewrite,
+}
+
+/// An unfinished scrub. Part of the stored format.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScrubProgress {
+    /// The position in the erasure log that the scrub reaches.
+    pub target: u64,
+    pub finished: BTreeSet<(ScrubStep, NodeId)>,
+}
 
 impl ErasureLog {
     /// Returns the position that a scrub can reach, if one is due. `trimmed` is the time up to which

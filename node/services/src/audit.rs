@@ -16,6 +16,7 @@ use umbel_core::{
     audit::{AuditId, DenialAggregator, Entry},
     ids::ShardId,
     supervision::critical,
+    time::Timestamp,
 };
 
 use crate::Services;
@@ -27,6 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Size limit of the retry queue: a few thousand entries.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 const WRITE_BATCH_SIZE: usize = 64;
+/// Less than the margin of an erasure's cutoff.
+const CLOCK_ERROR_MAX_MILLIS: u64 = 25;
 
 /// Entries of the audit log, by `result`: `written`, `late` (after their request was answered), `log` (only in the log of the
 /// server).
@@ -71,10 +74,14 @@ impl AuditWriter {
         &self.services
     }
 
+    fn now(&self) -> Timestamp {
+        entry_time(self.services.clock.wall(), self.services.clock.shared())
+    }
+
     /// Allocates the ID of a new entry.
     pub fn stamp(&self) -> AuditId {
         AuditId {
-            at: self.services.clock.wall(),
+            at: self.now(),
             origin: self.origin,
             number: self.count.fetch_add(1, Ordering::Relaxed),
         }
@@ -150,7 +157,7 @@ impl AuditWriter {
                 () = umbel_storage::polling::sleep(RETRY_INTERVAL) => false,
                 _stopped = stop.wait_for(|stop| *stop) => true,
             };
-            let now = (!is_over).then(|| self.services.clock.wall());
+            let now = (!is_over).then(|| self.now());
             let sums = self.refusals.lock().take(now);
             for sum in sums {
                 self.enqueue(sum);
@@ -207,6 +214,15 @@ impl AuditWriter {
     }
 }
 
+/// Keeps the time of an entry near the cluster time, so that an erasure covers it despite a wrong clock.
+fn entry_time(wall: Timestamp, shared: Timestamp) -> Timestamp {
+    if wall.millis().abs_diff(shared.millis()) <= CLOCK_ERROR_MAX_MILLIS {
+        wall
+    } else {
+        shared
+    }
+}
+
 /// Logs an entry that cannot be stored in the audit log.
 fn log_unstored(entry: &Entry, why: &'static str) {
     count_entries("log", 1);
@@ -240,4 +256,17 @@ fn log_unstored(entry: &Entry, why: &'static str) {
 /// Counts audit log entries by result.
 pub fn count_entries(result: &'static str, count: usize) {
     metrics::counter!(AUDIT_ENTRIES, "result" => result).increment(count as u64);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_cannot_move_an_entry_across_the_cutoff_of_an_erasure() {
+        let shared = Timestamp::from_millis(5_000);
+        let times =
+            [0, 5_010, 9_000].map(|wall| entry_time(Timestamp::from_millis(wall), shared).millis());
+        assert_eq!(times, [5_000, 5_010, 5_000]);
+    }
 }

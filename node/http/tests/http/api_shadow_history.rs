@@ -336,6 +336,9 @@ async fn an_erasure_needs_release_0_4_and_clears_the_history_but_keeps_the_shado
     let erasure = api.send("DELETE", path, &[], "").await.json();
     assert_eq!(erasure["purged"], false);
     assert_eq!(api.get(&status).await.json(), erasure);
+    let audit = api.get("/api/v1/audit?kind=shadow").await.json();
+    assert_eq!(audit["items"][0]["after"], json!({"erased": true}));
+    assert_eq!(audit["items"][0]["by"], "local");
     assert_eq!(history(&api).await, json!([]));
     assert_eq!(api.get(SHADOW).await.json()["version"], 1);
 }

@@ -52,6 +52,7 @@ pub struct LocalHistory {
     archive: Option<Arc<Archive>>,
     clickhouse: Option<Arc<ClickHouse>>,
     empty_log: erasure::EmptyLogFlag,
+    disabled_stores: erasure::DisabledStores,
     /// An earlier configuration has left rows for ClickHouse on this node.
     has_stranded_spool: bool,
     readers: Arc<Semaphore>,
@@ -98,12 +99,18 @@ impl LocalHistory {
         if has_stranded_spool {
             tracing::warn!("{STRANDED_SPOOL}");
         }
+        let enabled = erasure::EnabledStores {
+            embedded: store.is_some(),
+            archive: archive.is_some(),
+            clickhouse: clickhouse.is_some(),
+        };
         Ok(Self {
             store,
             inherited,
             archive,
             clickhouse,
             empty_log: erasure::EmptyLogFlag::new(data_dir),
+            disabled_stores: erasure::DisabledStores::open(data_dir, enabled),
             has_stranded_spool,
             readers: Arc::new(Semaphore::new(READERS_MAX)),
         })

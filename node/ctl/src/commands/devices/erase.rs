@@ -63,7 +63,7 @@ fn describe(erasure: &Value) -> String {
     format!(
         "the history of {} before {} is erased; its purge from the history stores is {state}\n\
          the Raft logs and state files are {scrub}\n\
-         the audit log keeps shadow values that were set through the HTTP API (see `audit.keep`)\n",
+         the audit log keeps its entries, without the shadow values\n",
         field("device"),
         field("erased_before")
     )
@@ -76,8 +76,8 @@ mod tests {
     use super::describe;
 
     #[test]
-    fn a_scrubbed_erasure_names_the_values_that_remain() {
+    fn a_scrubbed_erasure_names_the_entries_that_remain() {
         let output = describe(&json!({"device": "oven", "purged": true, "scrubbed": true}));
-        assert!(output.contains("are scrubbed\nthe audit log keeps shadow values"));
+        assert!(output.contains("are scrubbed\nthe audit log keeps its entries, without"));
     }
 }

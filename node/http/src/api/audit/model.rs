@@ -25,7 +25,7 @@ pub(super) struct AuditEntries {
 pub(super) struct AuditEntry {
     /// The unique ID of the entry.
     pub id: String,
-    /// The time of the request, by the clock of the node that received it.
+    /// The time of the request.
     pub at: Moment,
     /// The actor: a user, `token:…`, `device:…`, `local` or `anonymous`.
     #[schema(example = "anna")]
@@ -55,7 +55,7 @@ pub(super) struct AuditEntry {
     /// The changed values before the request.
     #[schema(value_type = Option<Object>)]
     pub before: Option<Box<RawValue>>,
-    /// The changed values after the request.
+    /// The changed values after the request. `{"erased":true}` replaces shadow values after an erasure of the device's history.
     #[schema(value_type = Option<Object>)]
     pub after: Option<Box<RawValue>>,
     /// Number of requests in this entry. A caller's denied requests within a minute share one entry, which describes the first.

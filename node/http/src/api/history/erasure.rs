@@ -48,7 +48,7 @@ impl HistoryErasure {
 ///
 /// Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
 /// the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
-/// all devices and all shadows. Sinks and backups keep their copies.
+/// all devices and all shadows. The audit log keeps its entries without the shadow values. Sinks and backups keep their copies.
 #[umbel_macros::route(
     delete,
     path = "/api/v1/devices/{id}/history",

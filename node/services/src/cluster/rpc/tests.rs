@@ -685,7 +685,9 @@ fn the_erasure_requests_keep_their_encoding() {
 
 #[test]
 fn the_scrub_request_keeps_its_encoding() {
-    use crate::history::erasure::scrub::{ScrubNode, ScrubStep};
+    use umbel_core::streams::ScrubStep;
+
+    use crate::history::erasure::scrub::ScrubNode;
 
     let request = ScrubNode {
         step: ScrubStep::Rewrite,

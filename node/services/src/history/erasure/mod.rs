@@ -4,7 +4,9 @@
 //! applies the log. Each node then purges its files in the background. The owner of the log purges
 //! ClickHouse, and marks the entry as purged when all nodes have finished.
 
+mod audit;
 mod clickhouse;
+mod disabled;
 mod empty_flag;
 pub(crate) mod rpc;
 pub(crate) mod scrub;
@@ -28,8 +30,11 @@ use umbel_actors::{FleetRouter, Refused};
 use umbel_core::{ids::DeviceId, streams::ErasureLog, time::Timestamp};
 use umbel_history::{Devices, Query};
 
-pub(crate) use self::empty_flag::EmptyLogFlag;
 use self::rpc::AnnounceErasure;
+pub(crate) use self::{
+    disabled::{DisabledStores, EnabledStores},
+    empty_flag::EmptyLogFlag,
+};
 use crate::{
     cluster::ClusterService,
     error::{Kind, ServiceError},

@@ -45,6 +45,7 @@ impl NodeRpc for GetPurged {
             return Ok(0);
         }
 
+        history.disabled_stores.ensure_empty().await?;
         let store = cluster.held_store(self.origin).await?;
         let files = store.map_or(u64::MAX, |store| store.purged());
         let archive = history.archive.as_ref();

@@ -14,6 +14,7 @@ use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
 use umbel_core::{
     cluster::ClusterMap,
     ids::{NodeId, ShardId},
+    streams::ScrubStep,
     time::Timestamp,
 };
 
@@ -26,13 +27,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const NODE_TIMEOUT: Duration = Duration::from_hours(6);
 /// A row of the change log can hold a fragment of a slightly older record.
 const CHANGE_MARGIN: Duration = Duration::from_mins(1);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum ScrubStep {
-    /// Runs on all nodes first, so that a rewritten node receives no old snapshot.
-    Compact,
-    Rewrite,
-}
 
 /// Runs one step of a scrub. Idempotent.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -92,9 +86,6 @@ struct Scrubber {
     erasures: Arc<Erasures>,
     interval: Duration,
     changes_keep: Duration,
-    /// The position that the current scrub reaches. A retry keeps it, and skips `finished`.
-    target: u64,
-    finished: BTreeSet<(ScrubStep, NodeId)>,
     next_attempt: Instant,
     /// The task keeps failing between attempts, so that its alert fires.
     outcome: Result<(), String>,
@@ -114,8 +105,6 @@ impl Erasures {
             erasures: Arc::clone(self),
             interval,
             changes_keep,
-            target: 0,
-            finished: BTreeSet::new(),
             next_attempt: Instant::now(),
             outcome: Ok(()),
         };
@@ -130,14 +119,10 @@ impl Scrubber {
         let Some(target) = self.due_target() else {
             return Ok(Next::Scheduled);
         };
-        if self.target <= self.erasures.log().progress().scrubbed {
-            self.target = target;
-            self.finished.clear();
-        }
 
         let began = Instant::now();
         if began >= self.next_attempt {
-            let outcome = Box::pin(self.scrub()).await;
+            let outcome = Box::pin(self.scrub(target)).await;
             self.outcome = outcome.map_err(|error| format!("cannot scrub erased data: {error:#}"));
             let pause = end_of_pause(began, RETRY_PAUSE).duration_since(Instant::now());
             self.next_attempt = Instant::now() + pause.min(self.interval);
@@ -166,32 +151,34 @@ impl Scrubber {
         self.erasures.log().due_scrub(trimmed, self.interval)
     }
 
-    async fn scrub(&mut self) -> Result<()> {
+    async fn scrub(&self, target: u64) -> Result<()> {
         let erasures = Arc::clone(&self.erasures);
         let cluster = &erasures.cluster;
         let fleet = erasures.fleet.local();
-        while let Some((step, node)) = self.next_step() {
+        let mut progress = fleet.resume_scrub(target).await?;
+        while let Some((step, node)) = self.next_step(&progress.finished) {
             ensure!(fleet.owns_erasure_log(), "shard 0 has a new owner");
             ensure_safe(cluster, node).await?;
 
             let request = ScrubNode {
                 step,
                 applied: applied_by_owners(cluster).await,
-                cutoff: Timestamp::from_millis(self.target) + self.margin(),
+                cutoff: Timestamp::from_millis(progress.target) + self.margin(),
             };
             let response = cluster.call(node, request, NODE_TIMEOUT).await;
             response.map_err(|error| anyhow!("node {node}: {error}"))?;
             tracing::info!(%node, ?step, "finished a step of the scrub of erased data");
-            self.finished.insert((step, node));
+            progress.finished.insert((step, node));
+            fleet.save_scrub(&progress).await?;
         }
-        Ok(fleet.mark_scrubbed(self.target).await?)
+        Ok(fleet.mark_scrubbed(progress.target).await?)
     }
 
     /// Reads the map again, because a node can join during the scrub.
-    fn next_step(&self) -> Option<(ScrubStep, NodeId)> {
+    fn next_step(&self, finished: &BTreeSet<(ScrubStep, NodeId)>) -> Option<(ScrubStep, NodeId)> {
         let cluster = &self.erasures.cluster;
         let map = cluster.0.control_plane.map();
-        first_unfinished(&map, &self.finished)
+        first_unfinished(&map, finished)
     }
 }
 

@@ -12,8 +12,8 @@ use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle, TaskResult};
 use umbel_core::ids::NodeId;
 
 use super::{
-    ERASURES_MAX, Erasures, PURGE_INTERVAL, STEP_TIMEOUT, clickhouse::ClickHousePurge,
-    rpc::GetPurged,
+    ERASURES_MAX, Erasures, PURGE_INTERVAL, STEP_TIMEOUT, audit::AuditRedaction,
+    clickhouse::ClickHousePurge, rpc::GetPurged,
 };
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -37,6 +37,7 @@ struct Purger {
     attempted: u64,
     /// The position up to which the devices' shards have confirmed the erasures.
     cleared: u64,
+    audit: AuditRedaction,
     next_expiry: Instant,
     /// Has its own pauses, so that pending erasures do not delay the expiry.
     recheck: ClickHousePurge,
@@ -53,6 +54,7 @@ impl Erasures {
             next_retry: Instant::now(),
             attempted: 0,
             cleared: 0,
+            audit: AuditRedaction::default(),
             next_expiry: Instant::now(),
             recheck: ClickHousePurge::default(),
             outcome: Ok(()),
@@ -97,6 +99,17 @@ impl Purger {
             self.outcome = self.purge_stores().await;
         }
         let mut outcome = self.outcome.clone().map_err(Error::msg);
+        let progress = erasures.log().progress();
+        if progress.purged < progress.recorded {
+            let checked = erasures
+                .cluster
+                .0
+                .history
+                .disabled_stores
+                .ensure_empty()
+                .await;
+            outcome = outcome.and(checked.map_err(Error::msg));
+        }
         if erasures.fleet.local().owns_erasure_log() {
             outcome = outcome.and(Box::pin(self.complete()).await);
             outcome = outcome.and(Box::pin(self.expire()).await);
@@ -148,6 +161,10 @@ impl Purger {
         let mut purged = progress.recorded.min(self.cleared);
         let mut unfinished = BTreeSet::new();
         unfinished.extend((purged < progress.recorded).then(|| "a device's shard".to_owned()));
+
+        let redacted = Box::pin(self.audit.run(erasures)).await;
+        purged = purged.min(redacted);
+        unfinished.extend((redacted < progress.recorded).then(|| "the audit log".to_owned()));
 
         // The nodes come first, because their spools deliver to ClickHouse.
         for (node, position) in collect_positions(erasures).await {
