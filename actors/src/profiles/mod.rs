@@ -6,6 +6,7 @@ mod apply;
 mod invocation;
 mod presence;
 mod queues;
+pub(crate) mod repair;
 
 use std::{
     collections::HashMap,

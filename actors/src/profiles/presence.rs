@@ -38,8 +38,10 @@ pub(super) struct PresenceChange {
 /// Spawns a task that synthesizes an offline announcement for this node's devices that go offline
 /// without an announcement or a will, and an online announcement for relayed devices that return.
 pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
+    let repairs = Arc::clone(&router.0.fleet.common.shadow_repairs);
+    let repairing = Box::pin(repairs.run(Arc::downgrade(&router.0)));
     let (mut events, router) = (router.events(None), Arc::downgrade(&router.0));
-    let watching = tokio::spawn(critical("profile_presence", async move {
+    let watching = async move {
         loop {
             let event = match events.next().await {
                 Delivery::Event(event) => event,
@@ -59,8 +61,15 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
                 drop(router.submit(job));
             }
         }
+    };
+    let task = tokio::spawn(critical("profile_presence", async move {
+        tokio::select! {
+            biased;
+            () = watching => {},
+            () = repairing => {},
+        }
     }));
-    watching.abort_handle()
+    task.abort_handle()
 }
 
 /// Returns `None` if the job has no meaning for presence.
@@ -153,7 +162,7 @@ impl FleetRouter {
         Ok(())
     }
 
-    fn unannounced_job(&self, client: &ClientId, is_online: bool) -> Option<Job> {
+    pub(super) fn unannounced_job(&self, client: &ClientId, is_online: bool) -> Option<Job> {
         let (fleet, device) = (&self.0.fleet, client.as_device()?);
         let view = fleet.client(client).ok()??;
         if is_online && view.record.attributes.relayed.is_none() {

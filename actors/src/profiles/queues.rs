@@ -93,6 +93,7 @@ impl FleetRouter {
             Ok(true) => drop(tokio::spawn(self.clone().drain_device_queue(device))),
             Err(job) => {
                 self.record_job_failure(&job, "too many messages are waiting to be stored");
+                self.repair_later(&job);
                 return Box::pin(std::future::ready(Err(Refused::Overloaded)));
             },
         }
@@ -108,6 +109,9 @@ impl FleetRouter {
                 .catch_unwind()
                 .await;
             let outcome = outcome.unwrap_or(Err(Refused::Unknown));
+            if outcome.is_err() {
+                self.repair_later(&job);
+            }
             // A QoS 0 message has no waiting receiver.
             done.send(outcome).unwrap_or_default();
         }

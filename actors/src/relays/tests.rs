@@ -105,6 +105,28 @@ async fn a_new_owner_follows_the_relay_through_a_disconnect_and_a_reconnect() {
 }
 
 #[tokio::test]
+async fn a_new_owner_repeats_a_lost_shadow_update() {
+    let net = cluster(None).await;
+    let epoch = connect_hub(&net, 1).await;
+    announce(&net, "hub", epoch).await;
+    let updates = || net.count("$aws/things/zb-plug/shadow/update/documents");
+
+    // Without the profile, the owner changes only the record.
+    net.router(3)
+        .adopt_profiles(std::iter::empty::<Profile>().collect());
+    net.disconnect(1, "hub", epoch, DisconnectReason::ConnectionLost)
+        .await
+        .unwrap();
+    net.wait_for_presence(1, PLUG, Presence::Offline).await;
+    assert_eq!(updates(), 1);
+
+    let owner = net.kill(3);
+    net.set_all_owners(Some(2));
+    net.confirm_dead(&owner);
+    eventually("the shadow shows the disconnect", || updates() == 2).await;
+}
+
+#[tokio::test]
 async fn devices_share_the_grace_period_of_a_relay_that_loses_its_gateway() {
     let net = cluster(None).await;
     announce(&net, "hub", connect_hub(&net, 1).await).await;

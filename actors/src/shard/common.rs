@@ -43,6 +43,7 @@ use crate::{
     metrics::Meters,
     model::Refused,
     ports::{Clock, Outbox},
+    profiles::repair::ShadowRepairs,
     relays::watches::RelayWatches,
     streams::registry::Streams,
 };
@@ -102,6 +103,7 @@ pub(crate) struct Common {
     pub(crate) contracts: ArcSwap<Contracts>,
     pub(crate) profiles: ArcSwap<Profiles>,
     pub(crate) relays: RelayWatches,
+    pub(crate) shadow_repairs: Arc<ShadowRepairs>,
     /// Unset if the fleet stores no history.
     pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
     pub(crate) erasures: Arc<RwLock<ErasureLog>>,
@@ -139,6 +141,7 @@ impl Common {
             contracts: ArcSwap::default(),
             profiles: ArcSwap::default(),
             relays: RelayWatches::default(),
+            shadow_repairs: Arc::default(),
             history: OnceLock::new(),
             erasures: Arc::default(),
             gateways: OnceLock::new(),

@@ -201,6 +201,9 @@ async fn recover_page(
             &record,
             record.is_flapping(now, &shard.common.config.rules.flapping),
         );
+        if record.attributes.relayed.is_some() {
+            shard.common.shadow_repairs.add(client, record.since);
+        }
         changed += usize::from(decide(shard, slot, record, now, &mut entry)?);
         if entry.bytes >= ENTRY_BYTES {
             wills.extend(commit(shard, term, std::mem::take(&mut entry), now).await?);
