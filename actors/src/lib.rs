@@ -90,7 +90,7 @@ pub use gateway::{
     shadow_admission::{PublishAdmission, PublishTurn},
 };
 pub use heartbeats::model::{Configuration, HeartbeatAck, HeartbeatPayload};
-pub use kv::client::KvStore;
+pub use kv::client::{KvStore, WeakKvStore};
 pub use lists::client::Lists;
 pub use model::{
     AuditPage, ByPresence, CertificateError, CertificatePage, ClusterTally, ConfigurationProgress,

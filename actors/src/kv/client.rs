@@ -1,16 +1,36 @@
 //! Cluster-wide consistent key-value store for small, expiring values. Used for internal state of
 //! things that must happen only once per cluster.
 
+use std::sync::{Arc, Weak};
+
 use umbel_core::time::Timestamp;
 
 use super::rpc::{GetValue, SwapValue};
-use crate::{model::Refused, router::FleetRouter};
+use crate::{
+    model::Refused,
+    router::{FleetRouter, Inner},
+};
 
 /// The values of the whole cluster, each in the shard of its key. Cheap to clone.
 #[derive(Clone)]
 pub struct KvStore(FleetRouter);
 
+/// A handle for components that the router owns.
+pub struct WeakKvStore(Weak<Inner>);
+
+impl WeakKvStore {
+    /// Returns `None` until every node supports the key-value store.
+    pub fn upgrade(&self) -> Result<Option<KvStore>, Refused> {
+        let router = self.0.upgrade().ok_or(Refused::Stopping)?;
+        Ok(FleetRouter(router).kv().ok())
+    }
+}
+
 impl FleetRouter {
+    pub fn weak_kv(&self) -> WeakKvStore {
+        WeakKvStore(Arc::downgrade(&self.0))
+    }
+
     /// Fails until every node supports the key-value store.
     pub fn kv(&self) -> Result<KvStore, Refused> {
         self.0.require::<GetValue>()?;

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Stores a result's function or queue in the spool. No client can send it, because MQTT forbids U+0000.
-const RESOURCE_PROPERTY: &str = "\0resource";
+pub(crate) const RESOURCE_PROPERTY: &str = "\0resource";
 const TEST_RESOURCE: &str = "umbel-connection-test";
 
 /// Attaches the function or queue of a rule action to its result.

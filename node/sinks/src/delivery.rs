@@ -1,7 +1,8 @@
 //! The delivery loop: reads from the spool, sends and commits, with unlimited retries.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep};
 use umbel_core::{
     backoff::{Backoff, Jitter},
@@ -13,7 +14,10 @@ use umbel_core::{
 use crate::{
     bridge,
     connection::{Connection, InFlightRecord, Outcome, SendError, connect},
-    queue::Queue,
+    queue::{
+        Queue,
+        deferred::{Defer, SpoolId},
+    },
     record::{Record, StoredDeadLetter},
     spool::Position,
     stats::{Direction, LossReason, one_line},
@@ -37,10 +41,11 @@ const BATCH_BYTES: u64 = 1 << 20;
 /// records can overtake it.
 const LATE_AFTER: Duration = Duration::from_mins(1);
 
-/// Delivers the records of one sink.
+/// Delivers the records of one spool.
 pub(crate) struct Delivery {
     name: Name,
     queue: Arc<Queue>,
+    spool: SpoolId,
     /// Identifies this run of the node.
     run: u64,
     /// Kept across failures, so that delivered records are not resent.
@@ -68,6 +73,7 @@ impl Delivery {
         Self {
             name,
             queue,
+            spool: SpoolId::Waiting,
             run,
             batch: None,
             failures: 0,
@@ -80,30 +86,65 @@ impl Delivery {
     /// Runs the sink until the task is aborted.
     pub(crate) async fn run(self, target: Target) {
         let Target::Mqtt(target) = target else {
-            return Box::pin(self.deliver()).await;
+            return Box::pin(self.deliver_all()).await;
         };
         let (name, queue, seed) = (self.name.clone(), Arc::clone(&self.queue), self.run);
         let inbound = async {
             if !target.inbound.is_empty() {
-                Box::pin(bridge::receive(&name, &queue, &target.inbound, seed)).await;
+                Box::pin(bridge::receive(&name, &queue, seed)).await;
             }
         };
         let outbound = async {
             if target.outbound.is_empty() {
                 queue.stats.succeeded(Direction::Out);
             } else {
-                Box::pin(self.deliver()).await;
+                Box::pin(self.deliver_all()).await;
             }
         };
         tokio::join!(inbound, outbound);
     }
 
-    async fn deliver(mut self) {
+    /// Delivers the main spool, and each deferred spool while it exists.
+    async fn deliver_all(self) {
+        let mut deferred = self.queue.deferred_ids.subscribe();
+        let mut running = BTreeSet::new();
+        let mut deliveries = FuturesUnordered::new();
         loop {
+            let spools = deferred.borrow_and_update().clone();
+            for spool in spools.into_iter().chain([SpoolId::Waiting]) {
+                if running.insert(spool) {
+                    let mut delivery =
+                        Self::new(self.name.clone(), Arc::clone(&self.queue), self.run);
+                    delivery.spool = spool;
+                    deliveries.push(Box::pin(delivery.deliver()));
+                }
+            }
+            tokio::select! {
+                Ok(()) = deferred.changed() => {},
+                Some(spool) = deliveries.next() => {
+                    running.remove(&spool);
+                },
+            }
+        }
+    }
+
+    fn has_spool(&self) -> bool {
+        self.spool == SpoolId::Waiting || self.queue.deferred_ids.borrow().contains(&self.spool)
+    }
+
+    const fn direction(&self) -> Direction {
+        match self.spool {
+            SpoolId::Deferred(id) => Direction::Deferred(id),
+            SpoolId::Waiting | SpoolId::Dead => Direction::Out,
+        }
+    }
+
+    async fn deliver(mut self) -> SpoolId {
+        while self.has_spool() {
             let pause = match self.with_one_connection().await {
                 Ok(()) => RECONNECT_DELAY,
                 Err(failure) => {
-                    self.queue.stats.failed(Direction::Out, &failure.detail);
+                    self.queue.stats.failed(self.direction(), &failure.detail);
                     if let Err(failure) = Box::pin(self.probe()).await {
                         tracing::debug!(sink = %self.name, why = failure.detail, "a probe failed");
                     }
@@ -115,6 +156,8 @@ impl Delivery {
             };
             sleep(pause).await;
         }
+        self.queue.stats.succeeded(self.direction());
+        self.spool
     }
 
     async fn with_one_connection(&mut self) -> Result<(), SendError> {
@@ -122,13 +165,10 @@ impl Delivery {
         if let Some(batch) = &mut self.batch {
             // Discard records that a full spool dropped in the meantime. They are already counted
             // as lost.
-            let first = self.queue.first().await?;
+            let first = self.queue.first(self.spool).await?;
             batch.items.retain(|item| item.number >= first);
         }
-        if self.batch.is_some() && connection.has_independent_destinations() {
-            self.read_ahead(connection.batch_max()).await?;
-        }
-        loop {
+        while self.has_spool() {
             if self.batch.is_none() {
                 self.batch = self.read(connection.batch_max(), BATCH_BYTES).await?;
             }
@@ -141,16 +181,21 @@ impl Delivery {
                 continue;
             }
             self.report_state();
+            if self.spool != SpoolId::Waiting {
+                self.queue.remove_if_empty(self.spool).await?;
+                continue;
+            }
             tokio::select! {
                 () = self.queue.has_records.notified() => {},
                 () = connection.idle() => return Ok(()),
             }
         }
+        Ok(())
     }
 
     fn report_state(&self) {
         if self.refusals < REFUSALS_MAX {
-            self.queue.stats.succeeded(Direction::Out);
+            self.queue.stats.succeeded(self.direction());
         } else {
             self.queue.stats.mark_rejecting();
         }
@@ -158,7 +203,7 @@ impl Delivery {
 
     /// Reads the next batch, if any.
     async fn read(&self, records_max: usize, bytes_max: u64) -> Result<Option<Batch>, String> {
-        let oldest = self.queue.read(records_max, bytes_max).await?;
+        let oldest = self.queue.read(self.spool, records_max, bytes_max).await?;
         let all = oldest.records.len();
         // A probe reads the current batch again.
         let known = self.batch.as_ref().map_or(0, |batch| batch.next);
@@ -183,7 +228,7 @@ impl Delivery {
         let stats = &self.queue.stats;
         let new = next.saturating_sub(known.max(oldest.first));
         stats.lost(LossReason::Damaged, new - items.len() as u64);
-        if self.batch.is_none() {
+        if self.batch.is_none() && self.queue.deferred_ids.borrow().is_empty() {
             stats.set_oldest(items.first().map(|first| first.record.received_at()));
         }
         Ok((new > 0).then_some(Batch {
@@ -212,10 +257,23 @@ impl Delivery {
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
+        let is_main = self.spool == SpoolId::Waiting;
+        if is_main {
+            self.queue
+                .defer(&mut batch.items, Defer::IfSpoolExists)
+                .await?;
+        }
         prepare(&mut batch.items, self.run, &self.queue);
         let sent = connection.send(&mut batch.items).await;
         self.apply_outcomes().await?;
-        sent
+
+        let may_defer = is_main && sent.is_err() && connection.has_independent_destinations();
+        let Some(batch) = self.batch.as_mut().filter(|_| may_defer) else {
+            return sent;
+        };
+        self.queue.defer(&mut batch.items, Defer::All).await?;
+        self.apply_outcomes().await?;
+        if self.batch.is_some() { sent } else { Ok(()) }
     }
 
     /// Sends a later record while one has used up its attempts. Its result distinguishes a bad record from an outage.
@@ -301,7 +359,7 @@ impl Delivery {
             (self.failures, self.refusals, self.probes) = (0, 0, 0);
         }
         if let Some(done) = self.batch.take_if(|batch| batch.items.is_empty()) {
-            self.queue.commit(done.end, done.dead).await?;
+            self.queue.commit(self.spool, done.end, done.dead).await?;
         }
         Ok(())
     }
@@ -343,3 +401,6 @@ fn prepare(items: &mut [InFlightRecord], run: u64, queue: &Queue) {
         item.sent_at = sent_at;
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -22,6 +22,15 @@ pub trait Host: Send + Sync + 'static {
     /// Publishes a message from a bridge. Messages keep the order in which these futures are first
     /// polled.
     fn publish(&self, message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>>;
+    /// Reads a value that all nodes share.
+    fn shared_value<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<String>, String>>;
+    /// Stores such a value. Returns `false` if the current one is not `expected`.
+    fn swap_shared_value<'a>(
+        &'a self,
+        key: &'a str,
+        expected: Option<String>,
+        value: String,
+    ) -> BoxFuture<'a, Result<bool, String>>;
     /// Returns the retained message of a topic. `None` also means that it cannot be read.
     fn retained<'a>(&'a self, _topic: &'a str) -> BoxFuture<'a, Option<Message>> {
         Box::pin(std::future::ready(None))

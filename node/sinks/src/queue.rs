@@ -1,9 +1,11 @@
 //! The queue of one sink on this node: a write buffer in memory, the spool, and the dead letters.
 
+pub(crate) mod deferred;
 pub(crate) mod handover;
 pub(crate) mod receipt;
 
 use std::{
+    collections::BTreeSet,
     io,
     ops::Range,
     path::{Path, PathBuf},
@@ -22,7 +24,10 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use self::receipt::{Flushed, OnReject, Receipt, RecordState};
+use self::{
+    deferred::{DeferredSpools, SpoolId},
+    receipt::{Flushed, OnReject, Receipt, RecordState},
+};
 use crate::{
     host::{DiskHeadroom, Host},
     record::{Record, StoredDeadLetter},
@@ -45,12 +50,13 @@ const DEAD_LETTER_DIR: &str = "dead";
 
 /// The records of one sink.
 pub(crate) struct Queue {
-    pub(crate) dir: PathBuf,
+    dir: PathBuf,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) stats: Stats,
     pub(crate) started_at: Timestamp,
     /// The numbers of the records in the spool.
     pub(crate) spooled: Mutex<Range<u64>>,
+    pub(crate) deferred_ids: watch::Sender<BTreeSet<SpoolId>>,
     limits: Mutex<SpoolLimits>,
     pending: Mutex<Pending>,
     has_pending: Notify,
@@ -78,6 +84,7 @@ enum Store {
 struct Spools {
     waiting: Spool,
     dead: Spool,
+    deferred: DeferredSpools,
 }
 
 impl Spools {
@@ -100,6 +107,7 @@ impl Queue {
             dir: dir.to_owned(),
             started_at: host.now(),
             spooled: Mutex::default(),
+            deferred_ids: watch::Sender::default(),
             host,
             stats,
             limits: Mutex::new(limits),
@@ -219,10 +227,12 @@ impl Queue {
 
     /// Frees space if the disk is low, syncs, and updates the gauges.
     pub(crate) async fn maintain(self: &Arc<Self>) {
-        let looked = self.with_spools(|queue, Spools { waiting, dead }, room| {
+        let looked = self.with_spools(|queue, spools, room| {
+            let waiting = &mut spools.waiting;
+            let dead = &mut spools.dead;
             let limits = *queue.limits.lock();
             if matches!(room, DiskHeadroom::Short | DiskHeadroom::None) {
-                for spool in [&mut *waiting, &mut *dead] {
+                for spool in spools.deferred.spools().chain([&mut *waiting, &mut *dead]) {
                     // A small backlog stays: it was acknowledged, and dropping it frees little space.
                     let least = segment_bytes(limits.bytes_max);
                     while spool.waiting().1 > least
@@ -237,10 +247,12 @@ impl Queue {
                     spool.shrink(limit, OverflowPolicy::DropNewest)?;
                 }
             }
-            let first = waiting.read(1, 512)?.records.pop().and_then(Record::decode);
-            queue
-                .stats
-                .set_oldest(first.map(|first| first.received_at()));
+            let mut times = Vec::new();
+            for spool in spools.deferred.spools().chain([&mut *waiting]) {
+                let first = spool.read(1, 512)?.records.pop().and_then(Record::decode);
+                times.extend(first.map(|first| first.received_at()));
+            }
+            queue.stats.set_oldest(times.into_iter().min());
             Ok([waiting.take_sync(), dead.take_sync()])
         });
         let synced = match looked.await {
@@ -259,22 +271,24 @@ impl Queue {
     /// Reads the oldest records.
     pub(crate) async fn read(
         self: &Arc<Self>,
+        id: SpoolId,
         records_max: usize,
         bytes_max: u64,
     ) -> Result<SpoolBatch, String> {
-        self.with_spools(move |_, spools, _| spools.waiting.read(records_max, bytes_max))
+        self.with_spools(move |_, spools, _| spools.select(id)?.read(records_max, bytes_max))
             .await
     }
 
     /// Returns the number of the oldest undelivered record.
-    pub(crate) async fn first(self: &Arc<Self>) -> Result<u64, String> {
-        self.with_spools(|_, spools, _| Ok(spools.waiting.first()))
+    pub(crate) async fn first(self: &Arc<Self>, id: SpoolId) -> Result<u64, String> {
+        self.with_spools(move |_, spools, _| Ok(spools.select(id)?.first()))
             .await
     }
 
     /// Stores the dead letters, then removes the records up to `end` from the spool.
     pub(crate) async fn commit(
         self: &Arc<Self>,
+        id: SpoolId,
         end: Position,
         dead: Vec<StoredDeadLetter>,
     ) -> Result<(), String> {
@@ -295,7 +309,7 @@ impl Queue {
                 .append(&frames, limit, OverflowPolicy::DropOldest);
             // Commit even if the dead letters could not be stored. They count as lost and must not
             // be retried forever.
-            spools.waiting.commit(end).and(kept)
+            spools.select(id)?.commit(end).and(kept)
         })
         .await
     }
@@ -418,6 +432,7 @@ impl Queue {
             *store = Store::Open(Box::new(Spools {
                 waiting: Spool::open(&self.dir)?,
                 dead: Spool::open(&self.dir.join(DEAD_LETTER_DIR))?,
+                deferred: DeferredSpools::open(&self.dir)?,
             }));
         }
         let Store::Open(spools) = store else {
@@ -425,10 +440,9 @@ impl Queue {
         };
         let room = self.host.disk_headroom();
         let done = work(spools, room);
-        for (spool, when_full) in [
-            (&mut spools.waiting, LossReason::SpoolFull),
-            (&mut spools.dead, LossReason::DeadLettersFull),
-        ] {
+        let waiting = spools.deferred.spools().chain([&mut spools.waiting]);
+        let waiting = waiting.map(|spool| (spool, LossReason::SpoolFull));
+        for (spool, when_full) in waiting.chain([(&mut spools.dead, LossReason::DeadLettersFull)]) {
             let losses = spool.take_losses();
             let for_room = if room == DiskHeadroom::Plenty {
                 when_full
@@ -439,10 +453,7 @@ impl Queue {
             self.stats.lost(LossReason::DiskError, losses.unwritten);
             self.stats.lost(LossReason::Damaged, losses.damaged);
         }
-        let first = spools.waiting.first();
-        *self.spooled.lock() = first..first + spools.waiting.waiting().0;
-        self.stats
-            .spooled(spools.waiting.waiting(), spools.dead.waiting().0);
+        self.publish_backlog(spools);
         done
     }
 
@@ -470,4 +481,4 @@ fn limit(spool: &mut Spool, bytes_max: u64, room: DiskHeadroom) -> u64 {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

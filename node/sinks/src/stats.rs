@@ -1,6 +1,6 @@
 //! Status of one sink on this node, for the API, the metrics and the log.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use metrics::{counter, gauge};
 use parking_lot::Mutex;
@@ -38,11 +38,13 @@ impl LossReason {
     }
 }
 
-/// Direction of traffic. The two directions fail independently.
+/// Direction of traffic. The directions fail independently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     Out,
     In,
+    /// The outbound traffic of one deferred spool.
+    Deferred(u64),
 }
 
 /// Counts and state of one sink.
@@ -57,6 +59,8 @@ struct Inner {
     status: Status,
     outbound: State,
     inbound: State,
+    /// The deferred spools that are not `Ok`.
+    deferred: BTreeMap<u64, State>,
     /// Whether a bridge has its inbound connections. `None` while it connects.
     is_receiving: Option<bool>,
     oldest: Option<Timestamp>,
@@ -92,6 +96,7 @@ impl Stats {
     pub(crate) fn restarted(&self, state: State, spool_bytes_max: u64) {
         let mut inner = self.inner.lock();
         (inner.outbound, inner.inbound) = (state, State::Ok);
+        inner.deferred.clear();
         inner.is_receiving = None;
         inner.status.spool_bytes_max = spool_bytes_max;
         inner.error_logged_at = Timestamp::default();
@@ -187,7 +192,11 @@ impl Stats {
         let now = self.host.now();
         let inner = self.inner.lock();
         Status {
-            state: inner.outbound.max(inner.inbound),
+            state: inner
+                .deferred
+                .values()
+                .copied()
+                .fold(inner.outbound.max(inner.inbound), Ord::max),
             lag: inner.oldest.map(|at| now.since(at)).unwrap_or_default(),
             ..inner.status.clone()
         }
@@ -217,6 +226,10 @@ impl Stats {
         let known = match direction {
             Direction::Out => &mut inner.outbound,
             Direction::In => &mut inner.inbound,
+            Direction::Deferred(id) if state == State::Ok => {
+                return inner.deferred.remove(&id).unwrap_or(State::Ok);
+            },
+            Direction::Deferred(id) => inner.deferred.entry(id).or_insert(State::Ok),
         };
         std::mem::replace(known, state)
     }

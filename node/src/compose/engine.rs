@@ -75,8 +75,9 @@ impl Engine {
         let cache = || cluster.freshness.cache(Source::Catalog);
         let streams = streams::follow(&cluster.catalog, &router, cache());
         let known = (&cluster.catalog, &cluster.nodes);
+        let kv = router.weak_kv();
         let sinks =
-            SinkRunner::start(&settings::sinks(config), known, &broker, clock, cache()).await;
+            SinkRunner::start(&settings::sinks(config), known, &broker, kv, clock, cache()).await;
         router.attach_sinks(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);
         umbel_services::configurations::load_contracts(&cluster.catalog, router.local());
         router.local().expect_change_consumers();

@@ -26,6 +26,7 @@ FUNCTION = f"arn:aws:lambda:{REGION}:123456789012:function:"
 @pytest.fixture
 def aws():
     moto, calls = DomainDispatcherApplication(create_backend_app), []
+    recovered = threading.Event()
 
     def application(environment, respond):
         request = Request(environment)
@@ -35,16 +36,16 @@ def aws():
         # moto needs Docker to invoke a function.
         if "/functions/" not in call.path:
             return moto(environment, respond)
-        if "throttled" in call.path:
+        if "throttled" in call.path and not recovered.is_set():
             respond("429 Too Many Requests", [])
             return [b"{}"]
-        exists = "alarm" in call.path
+        exists = "alarm" in call.path or "throttled" in call.path
         respond("202 Accepted" if exists else "404 Not Found", [])
         return [b"" if exists else b'{"Type":"User","Message":"Function not found"}']
 
     server = make_server("127.0.0.1", 0, application, threaded=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
-    yield SimpleNamespace(url=f"http://127.0.0.1:{server.server_port}", calls=calls)
+    yield SimpleNamespace(url=f"http://127.0.0.1:{server.server_port}", calls=calls, recovered=recovered)
     server.shutdown()
 
 
@@ -108,6 +109,14 @@ def test_a_function_gets_results_while_another_one_is_throttled(node, aws):
     for count in (1, 2):
         node.boto("iot-data").publish(topic="ovens/1", qos=1, payload=b'{"celsius":180}')
         eventually(lambda count=count: sum("alarm" in call.path for call in aws.calls) == count)
+
+    def status(*fields):
+        current = node.api("GET", sink)["status"]
+        return [current[field] for field in fields]
+
+    eventually(lambda: status("state", "delivered") == ["failing", 2])
+    aws.recovered.set()
+    eventually(lambda: status("state", "delivered") == ["ok", 4])
     node.api("DELETE", "rules/to_aws")
     node.api("DELETE", sink)
 

@@ -10,7 +10,7 @@ use std::{
 use ring::hmac;
 use tokio::{sync::watch, time::timeout};
 use umbel_actors::{
-    INBOUND_BRIDGE_SHARD,
+    INBOUND_BRIDGE_SHARD, KvStore, WeakKvStore,
     ports::{BoxFuture, Clock},
     tasks::{Next, Task, TaskError, TaskHandle, TaskResult},
 };
@@ -59,6 +59,7 @@ impl SinkRunner {
         settings: &SinkSettings,
         (catalog, nodes): (&Arc<CatalogStore>, &Arc<dyn Nodes>),
         broker: &Arc<Broker>,
+        kv: WeakKvStore,
         clock: &Arc<dyn Clock>,
         adopted: watch::Sender<u64>,
     ) -> Self {
@@ -68,6 +69,7 @@ impl SinkRunner {
             nodes: Arc::downgrade(nodes),
             catalog: Arc::downgrade(catalog),
             broker: Arc::downgrade(broker),
+            kv,
             clock: Arc::clone(clock),
             free_bytes: file_system_probe(data),
             reserve_bytes: settings.reserve_bytes,
@@ -170,6 +172,7 @@ struct SinkHost {
     nodes: Weak<dyn Nodes>,
     catalog: Weak<CatalogStore>,
     broker: Weak<Broker>,
+    kv: WeakKvStore,
     clock: Arc<dyn Clock>,
     free_bytes: Probe,
     reserve_bytes: u64,
@@ -226,6 +229,32 @@ impl Host for SinkHost {
             .upgrade()
             .and_then(|nodes| nodes.owner(INBOUND_BRIDGE_SHARD));
         owner.is_some_and(|owner| owner.node == self.me)
+    }
+
+    fn shared_value<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Option<String>, String>> {
+        Box::pin(async move {
+            let Some(store) = self.kv.upgrade().map_err(|error| error.to_string())? else {
+                return Ok(None);
+            };
+            store.get(key).await.map_err(|error| error.to_string())
+        })
+    }
+
+    fn swap_shared_value<'a>(
+        &'a self,
+        key: &'a str,
+        expected: Option<String>,
+        value: String,
+    ) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(async move {
+            let Some(store) = self.kv.upgrade().map_err(|error| error.to_string())? else {
+                return Ok(false);
+            };
+            let stored = store
+                .swap(key, expected, value.clone(), KvStore::FOREVER)
+                .await;
+            Ok(stored.map_err(|error| error.to_string())? == Some(value))
+        })
     }
 
     fn retained<'a>(&'a self, topic: &'a str) -> BoxFuture<'a, Option<Message>> {

@@ -18,13 +18,17 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::select_all, stream};
+use futures_util::{
+    StreamExt as _,
+    future::{pending, select_all},
+    stream,
+};
 use rumqttc::v5::mqttbytes::{
     QoS,
     v5::{Publish, RetainForwardRule, SubscribeReasonCode},
 };
 use tokio::{
-    sync::{Mutex, mpsc, watch},
+    sync::{Mutex, Notify, mpsc, watch},
     time::sleep,
 };
 use umbel_core::{
@@ -59,12 +63,7 @@ const DELAY_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Receives messages whenever this node is the designated receiver. Never returns.
-pub(crate) async fn receive(sink: &Name, queue: &Queue, mappings: &[Mapping], seed: u64) {
-    // This node may take over the remote sessions after the next edit.
-    if !queue.host.runs_inbound_bridges() {
-        store_filters(queue, subscription_groups(mappings)).await;
-    }
-
+pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
     let turn = async |is_wanted: bool| {
         while queue.host.runs_inbound_bridges() != is_wanted {
             sleep(ROLE_POLL_INTERVAL).await;
@@ -108,6 +107,9 @@ struct Session<'a> {
     groups: &'a [Vec<Filter>],
     /// Ends with `groups`.
     history: &'a FilterHistory,
+    history_key: &'a str,
+    /// Signaled if this connection gets the bridge's last SUBACK.
+    all_subscribed: Notify,
     /// The number of the bridge's connections that wait for their SUBACK.
     unconfirmed: &'a AtomicUsize,
     /// The filters of all connections that the broker rejected.
@@ -187,7 +189,8 @@ async fn run_connections(
     if target.inbound.is_empty() {
         return Err("the bridge no longer has `in`".to_owned());
     }
-    let mut history = load_filters(queue).await;
+    let history_key = format!("bridge/{name}");
+    let mut history = load_filters(queue, &history_key).await;
     let mut groups = plan_connections(&target, &history, first);
     let link = connect("in".to_owned()).await?;
     let mut links = vec![link];
@@ -219,6 +222,8 @@ async fn run_connections(
             index,
             groups: &groups,
             history: &history,
+            history_key: &history_key,
+            all_subscribed: Notify::new(),
             unconfirmed: &unconfirmed,
             rejected: &rejected,
             first,
@@ -274,7 +279,14 @@ impl Session<'_> {
         tokio::select! {
             ended = Box::pin(self.read(events, arrived)) => ended,
             ended = Box::pin(self.publish_all(arrivals)) => ended,
+            ended = Box::pin(self.store_history()) => ended,
         }
+    }
+
+    async fn store_history(&self) -> Result<Infallible, String> {
+        self.all_subscribed.notified().await;
+        store_filters(self.queue, self.history_key, self.granted_filters()).await;
+        pending().await
     }
 
     async fn read(
@@ -312,7 +324,7 @@ impl Session<'_> {
                 self.subscribed(&codes);
                 retained.is_subscribed = true;
                 if self.unconfirmed.load(Ordering::Relaxed) == 0 {
-                    store_filters(self.queue, self.granted_filters()).await;
+                    self.all_subscribed.notify_one();
                 }
             }
         }

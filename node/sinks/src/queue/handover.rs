@@ -9,8 +9,8 @@ use bytes::Bytes;
 use tokio::task::spawn_blocking;
 use umbel_core::sinks::OverflowPolicy;
 
-use super::{DEAD_BYTES_MAX, Queue, Spools, limit};
-use crate::spool::{Position, Spool, frame};
+use super::{DEAD_BYTES_MAX, Queue, SpoolId, limit};
+use crate::spool::{Position, frame};
 
 /// Small enough for the smallest spool, and large enough to amortize the receiver's sync.
 const BATCH_BYTES: u64 = 256 << 10;
@@ -22,27 +22,22 @@ pub struct Backlog {
     pub records: Vec<Bytes>,
     pub are_dead_letters: bool,
     queue: Arc<Queue>,
+    spool: SpoolId,
     end: Position,
 }
 
 impl Backlog {
     /// Removes the records from this node. Call it once another node has accepted them.
     pub async fn remove(self) -> Result<(), String> {
-        let (is_dead, end) = (self.are_dead_letters, self.end);
-        let commit = self
-            .queue
-            .with_spools(move |_, spools, _| spools.select(is_dead).commit(end));
-        commit.await
-    }
-}
-
-impl Spools {
-    const fn select(&mut self, is_dead: bool) -> &mut Spool {
-        if is_dead {
-            &mut self.dead
-        } else {
-            &mut self.waiting
-        }
+        let Self {
+            queue, spool, end, ..
+        } = self;
+        // Delivery may have emptied and removed a deferred spool.
+        queue
+            .with_spools(move |_, spools, _| {
+                spools.get(spool).map_or(Ok(()), |spool| spool.commit(end))
+            })
+            .await
     }
 }
 
@@ -52,15 +47,15 @@ impl Queue {
         self.flush().await;
         let queue = Arc::clone(self);
         self.with_spools(move |_, spools, _| {
-            for are_dead_letters in [false, true] {
-                let oldest = spools
-                    .select(are_dead_letters)
-                    .read(usize::MAX, BATCH_BYTES)?;
+            let deferred = spools.deferred.ids().into_iter();
+            for spool in deferred.chain([SpoolId::Waiting, SpoolId::Dead]) {
+                let oldest = spools.select(spool)?.read(usize::MAX, BATCH_BYTES)?;
                 if !oldest.records.is_empty() {
                     let (records, end) = (oldest.records, oldest.end);
                     return Ok(Some(Backlog {
                         records,
-                        are_dead_letters,
+                        are_dead_letters: spool == SpoolId::Dead,
+                        spool,
                         queue,
                         end,
                     }));
@@ -83,7 +78,11 @@ impl Queue {
                 frame::put(&mut frames, |out| out.extend_from_slice(&record));
             }
             let most = if is_dead { DEAD_BYTES_MAX } else { u64::MAX };
-            let spool = spools.select(is_dead);
+            let spool = if is_dead {
+                &mut spools.dead
+            } else {
+                &mut spools.waiting
+            };
             let limit = limit(spool, most.min(queue.limits.lock().bytes_max), room);
             let others_max = limit.checked_sub(frames.len() as u64 + HEADER_MARGIN_BYTES);
             let keep = OverflowPolicy::DropNewest;

@@ -15,7 +15,7 @@ const LIMITS: SpoolLimits = SpoolLimits {
 };
 
 /// A mock host with this many free bytes, or `None` if unknown. The files in its folder, if it has one, use up that space.
-struct Disk(Mutex<Option<u64>>, Mutex<PathBuf>);
+pub(crate) struct Disk(Mutex<Option<u64>>, Mutex<PathBuf>);
 
 impl Host for Disk {
     fn node(&self) -> NodeId {
@@ -43,12 +43,25 @@ impl Host for Disk {
         false
     }
 
+    fn shared_value<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Result<Option<String>, String>> {
+        Box::pin(pending())
+    }
+
+    fn swap_shared_value<'a>(
+        &'a self,
+        _key: &'a str,
+        _expected: Option<String>,
+        _value: String,
+    ) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(pending())
+    }
+
     fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>> {
         Box::pin(pending())
     }
 }
 
-fn queue(dir: &Path) -> (Arc<Disk>, Arc<Queue>) {
+pub(crate) fn queue(dir: &Path) -> (Arc<Disk>, Arc<Queue>) {
     let disk = Arc::new(Disk(Mutex::new(Some(RESERVE * 3)), Mutex::default()));
     let host = Arc::clone(&disk) as Arc<dyn Host>;
     let stats = Stats::new(&"s".parse().unwrap(), Arc::clone(&host));
@@ -99,7 +112,15 @@ async fn a_full_disk_keeps_a_small_acknowledged_backlog() {
     *disk.0.lock() = Some(0);
     assert!(!is_acknowledged(&queue).await);
     queue.maintain().await;
-    assert_eq!(queue.read(10, 1 << 20).await.unwrap().records.len(), 3);
+    assert_eq!(
+        queue
+            .read(SpoolId::Waiting, 10, 1 << 20)
+            .await
+            .unwrap()
+            .records
+            .len(),
+        3
+    );
 }
 
 #[tokio::test]
@@ -117,7 +138,7 @@ async fn a_spool_stops_growing_near_history_eviction_or_if_free_space_is_unknown
         assert!(!is_acknowledged(&queue).await);
         assert_eq!(write(&queue, 20).await, (50, 21));
         assert_eq!(
-            queue.first().await,
+            queue.first(SpoolId::Waiting,).await,
             Ok(0),
             "no acknowledged record is dropped"
         );
@@ -151,14 +172,14 @@ async fn a_handover_moves_records_and_dead_letters_and_stops_at_a_full_spool() {
     let [(_, source), (_, heir)] = dirs.each_ref().map(|dir| queue(dir.path()));
     write(&source, 61).await;
     write(&heir, 60).await;
-    let mut first = source.read(1, 512).await.unwrap();
+    let mut first = source.read(SpoolId::Waiting, 1, 512).await.unwrap();
     let letter = StoredDeadLetter {
         at: Timestamp::default(),
         reason: "rejected".to_owned(),
         record: first.records.remove(0),
     };
     source
-        .commit(first.end, vec![letter.clone()])
+        .commit(SpoolId::Waiting, first.end, vec![letter.clone()])
         .await
         .unwrap();
     let hand_over = async || {
@@ -229,13 +250,16 @@ async fn dead_letters_on_a_tight_disk_stop_new_records_and_evict_nothing() {
     let mut acknowledged = 0;
     while is_acknowledged(&queue).await {
         acknowledged += 1;
-        let mut batch = queue.read(1, 512).await.unwrap();
+        let mut batch = queue.read(SpoolId::Waiting, 1, 512).await.unwrap();
         let letter = StoredDeadLetter {
             at: Timestamp::default(),
             reason: "rejected".to_owned(),
             record: batch.records.remove(0),
         };
-        queue.commit(batch.end, vec![letter]).await.unwrap();
+        queue
+            .commit(SpoolId::Waiting, batch.end, vec![letter])
+            .await
+            .unwrap();
         assert_eq!(queue.stats.status().dead_letters, acknowledged);
     }
     assert!((7..20).contains(&acknowledged), "{acknowledged}");

@@ -32,7 +32,7 @@ pub(super) fn take(frames: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Splits off whole frames up to about `bytes_max`, but at least one. Returns them, their count and
 /// the rest.
-pub(super) fn split(frames: &[u8], bytes_max: usize) -> (&[u8], u64, &[u8]) {
+pub(crate) fn split(frames: &[u8], bytes_max: usize) -> (&[u8], u64, &[u8]) {
     let (mut end, mut count) = (0, 0);
     while let Some(next) = frames.get(end..).and_then(length) {
         if count > 0 && end + next > bytes_max {

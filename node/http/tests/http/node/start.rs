@@ -88,7 +88,8 @@ async fn start(policy: Policy) -> TestNode {
     let (media, media_tasks) =
         LocalMedia::start(media, (&fleet, SHARDS), &nodes, &clock).expect("media");
     let adopted = watch::Sender::new(0);
-    let sinks = SinkRunner::start(&sinks, (&catalog, &nodes), &broker, &clock, adopted).await;
+    let kv = fleet.weak_kv();
+    let sinks = SinkRunner::start(&sinks, (&catalog, &nodes), &broker, kv, &clock, adopted).await;
     let local = LocalNode {
         backups: umbel_services::backup::ScheduleState::default(),
         rules: RuleEngine::new(&broker, &sinks.sinks),

@@ -1,13 +1,16 @@
 //! The recent subscriptions of a bridge. MQTT cannot list those of a persistent session.
+//! All nodes share the history, because any of them can take over the sessions.
 
-use std::{cmp::Reverse, collections::BTreeSet, io, path::Path};
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
-use tokio::fs;
+use tokio::time::sleep;
 use umbel_core::topic::{Filter, Limits};
 
-use crate::queue::Queue;
+use crate::{queue::Queue, stats::Direction};
 
-const FILE: &str = "subscriptions.json";
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Failed reads that a start or an election explains.
+const QUIET_FAILURES_MAX: u32 = 3;
 const GENERATIONS_MAX: usize = 16;
 
 /// The filters of each connection between two edits.
@@ -18,29 +21,8 @@ type Generation = Vec<Vec<Filter>>;
 pub(super) struct FilterHistory(Vec<Generation>);
 
 impl FilterHistory {
-    pub(super) async fn load(dir: &Path) -> io::Result<Self> {
-        match fs::read(dir.join(FILE)).await {
-            Ok(bytes) => Self::decode(&bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Stores a generation. Replaces a damaged file.
-    pub(super) async fn append(dir: &Path, groups: Generation) -> io::Result<()> {
-        let mut history = Self::load(dir).await.unwrap_or_default();
-        history.push(groups);
-        let bytes = history.encode()?;
-
-        let mut builder = fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(dir).await?;
-        let temporary = dir.join("subscriptions.tmp");
-        fs::write(&temporary, bytes).await?;
-        fs::rename(temporary, dir.join(FILE)).await
-    }
-
-    fn decode(bytes: &[u8]) -> io::Result<Self> {
-        let texts: Vec<Vec<Vec<String>>> = serde_json::from_slice(bytes)?;
+    fn decode(text: Option<&str>) -> serde_json::Result<Self> {
+        let texts: Vec<Vec<Vec<String>>> = serde_json::from_str(text.unwrap_or("[]"))?;
         let parse = |group: &Vec<String>| -> Vec<Filter> {
             group
                 .iter()
@@ -55,7 +37,7 @@ impl FilterHistory {
         ))
     }
 
-    fn encode(&self) -> serde_json::Result<Vec<u8>> {
+    fn encode(&self) -> serde_json::Result<String> {
         let mut texts: Vec<Vec<Vec<&str>>> = Vec::new();
         for groups in &self.0 {
             texts.push(
@@ -65,7 +47,7 @@ impl FilterHistory {
                     .collect(),
             );
         }
-        serde_json::to_vec(&texts)
+        serde_json::to_string(&texts)
     }
 
     pub(super) fn push(&mut self, mut groups: Generation) {
@@ -135,21 +117,53 @@ impl FilterHistory {
     }
 }
 
-pub(super) async fn store_filters(queue: &Queue, groups: Vec<Vec<Filter>>) {
-    if let Err(error) = FilterHistory::append(&queue.dir, groups).await {
-        queue
-            .stats
-            .record_error(&format!("cannot store the `in` filters: {error}"));
+/// Retries until the history ends with `groups`.
+pub(super) async fn store_filters(queue: &Queue, key: &str, groups: Generation) {
+    loop {
+        match append(queue, key, groups.clone()).await {
+            Ok(true) => return,
+            Ok(false) => {},
+            Err(why) => queue
+                .stats
+                .record_error(&format!("cannot store the `in` filters: {why}")),
+        }
+        sleep(RETRY_DELAY).await;
     }
 }
 
-pub(super) async fn load_filters(queue: &Queue) -> FilterHistory {
-    FilterHistory::load(&queue.dir)
-        .await
-        .unwrap_or_else(|error| {
-            queue
-                .stats
-                .record_error(&format!("cannot read the previous `in` filters: {error}"));
-            FilterHistory::default()
-        })
+/// Replaces a damaged history.
+async fn append(queue: &Queue, key: &str, groups: Generation) -> Result<bool, String> {
+    let stored = queue.host.shared_value(key).await?;
+    let mut history = FilterHistory::decode(stored.as_deref()).unwrap_or_default();
+    history.push(groups);
+
+    let text = history.encode().map_err(|error| error.to_string())?;
+    if stored.as_ref() == Some(&text) {
+        return Ok(true);
+    }
+    queue.host.swap_shared_value(key, stored, text).await
+}
+
+/// Waits until the history is available, because a connect without it can lose queued messages.
+pub(super) async fn load_filters(queue: &Queue, key: &str) -> FilterHistory {
+    const FAILURE: &str = "cannot read the previous `in` filters";
+
+    let mut failures = 0;
+    let stored = loop {
+        match queue.host.shared_value(key).await {
+            Ok(stored) => break stored,
+            Err(_) if failures < QUIET_FAILURES_MAX => failures += 1,
+            Err(why) => {
+                queue.stats.set_receiving(Some(false));
+                queue
+                    .stats
+                    .failed(Direction::In, &format!("{FAILURE}: {why}"));
+            },
+        }
+        sleep(RETRY_DELAY).await;
+    };
+    FilterHistory::decode(stored.as_deref()).unwrap_or_else(|error| {
+        queue.stats.record_error(&format!("{FAILURE}: {error}"));
+        FilterHistory::default()
+    })
 }

@@ -52,7 +52,10 @@ fn bridge(port: u16, filters: &[&str]) -> Bridge {
 struct Node {
     port: u16,
     filters: &'static [&'static str],
+    history: SharedHistory,
 }
+
+type SharedHistory = watch::Sender<Option<String>>;
 
 impl Host for Node {
     fn node(&self) -> NodeId {
@@ -82,6 +85,21 @@ impl Host for Node {
 
     fn runs_inbound_bridges(&self) -> bool {
         true
+    }
+
+    fn shared_value<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Result<Option<String>, String>> {
+        Box::pin(ready(Ok(self.history.borrow().clone())))
+    }
+
+    fn swap_shared_value<'a>(
+        &'a self,
+        _key: &'a str,
+        expected: Option<String>,
+        value: String,
+    ) -> BoxFuture<'a, Result<bool, String>> {
+        Box::pin(ready(
+            Ok(self.history.send_replace(Some(value)) == expected),
+        ))
     }
 
     fn publish(&self, _message: Message) -> BoxFuture<'_, Result<(), BridgePublishError>> {
@@ -139,8 +157,22 @@ fn open_queue(
     folder: &Path,
     filters: &'static [&'static str],
 ) -> Queue {
+    open_node(name, listener, folder, filters, SharedHistory::new(None))
+}
+
+fn open_node(
+    name: &Name,
+    listener: &TcpListener,
+    folder: &Path,
+    filters: &'static [&'static str],
+    history: SharedHistory,
+) -> Queue {
     let port = listener.local_addr().unwrap().port();
-    let host: Arc<dyn Host> = Arc::new(Node { port, filters });
+    let host: Arc<dyn Host> = Arc::new(Node {
+        port,
+        filters,
+        history,
+    });
     let stats = Stats::new(name, Arc::clone(&host));
     Queue::new(folder, host, stats, SPOOL)
 }
@@ -273,16 +305,22 @@ async fn filters_share_a_connection_if_the_second_one_evicts_the_first() {
 }
 
 #[tokio::test]
-async fn the_session_of_a_removed_filter_is_drained() {
+async fn another_node_drains_the_session_of_a_removed_filter() {
     const PUBACK: u8 = 4;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let name: Name = "hub".parse().unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let queue = open_queue(&name, &listener, folder.path(), &["t"]);
-    // An earlier run of the node stored these filters.
-    FilterHistory::append(folder.path(), groups("u|t"))
-        .await
-        .unwrap();
+    let (history, mut changes) = watch::channel(None);
+    let former = open_node(
+        &name,
+        &listener,
+        &folder.path().join("former"),
+        &[],
+        history.clone(),
+    );
+    store_filters(&former, "bridge/hub", groups("u|t")).await;
+    changes.mark_unchanged();
+    let queue = open_node(&name, &listener, folder.path(), &["t"], history);
     let broker = async {
         let mut first = accept(&listener).await;
         let mut second = accept(&listener).await;
@@ -296,6 +334,7 @@ async fn the_session_of_a_removed_filter_is_drained() {
             .await
             .unwrap();
         while next_packet(&mut second).await.0 != PUBACK {}
+        changes.changed().await.unwrap();
     };
     tokio::select! {
         Err(why) = Box::pin(session(&name, &queue)) => panic!("the bridge disconnected: {why}"),

@@ -1,0 +1,275 @@
+//! A spool for each function or queue that has failed, so that it does not block the others of its sink.
+//!
+//! While such a spool exists, all records of its destination pass through it, which keeps their order.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use tokio::task::spawn_blocking;
+use umbel_core::sinks::SpoolLimits;
+
+use super::{Queue, Spools};
+use crate::{
+    aws,
+    connection::InFlightRecord,
+    host::DiskHeadroom,
+    spool::{Spool, frame, segment_bytes},
+};
+
+const DIR_PREFIX: &str = "deferred-";
+const SPOOLS_MAX: u8 = 64;
+
+/// Identifies a spool of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SpoolId {
+    Waiting,
+    Dead,
+    /// The number is not reused, so a position never applies to a later spool.
+    Deferred(u64),
+}
+
+/// The records to move.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Defer {
+    All,
+    IfSpoolExists,
+}
+
+struct Deferred {
+    id: SpoolId,
+    spool: Spool,
+    /// No record here had a lower number in the main spool.
+    origin: u64,
+    checkpoint: Option<Checkpoint>,
+}
+
+/// The `origin` of the records from the number `first`.
+struct Checkpoint {
+    first: u64,
+    origin: u64,
+}
+
+pub(super) struct DeferredSpools {
+    dir: PathBuf,
+    /// By the checksum of the destination. Destinations that collide share a spool.
+    all: BTreeMap<u32, Deferred>,
+    opened: u64,
+}
+
+impl DeferredSpools {
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
+        let mut spools = Self {
+            dir: dir.to_owned(),
+            all: BTreeMap::new(),
+            opened: 0,
+        };
+        for entry in fs::read_dir(dir)? {
+            let name = entry?.file_name();
+            let key = name
+                .to_str()
+                .and_then(|name| name.strip_prefix(DIR_PREFIX)?.parse::<u32>().ok());
+            if let Some(key) = key {
+                spools.add(key)?;
+            }
+        }
+        Ok(spools)
+    }
+
+    fn path(&self, key: u32) -> PathBuf {
+        self.dir.join(format!("{DIR_PREFIX}{key}"))
+    }
+
+    fn add(&mut self, key: u32) -> io::Result<()> {
+        self.opened += 1;
+        let deferred = Deferred {
+            id: SpoolId::Deferred(self.opened),
+            spool: Spool::open(&self.path(key))?,
+            origin: 0,
+            checkpoint: None,
+        };
+        self.all.insert(key, deferred);
+        Ok(())
+    }
+
+    pub(super) fn ids(&self) -> BTreeSet<SpoolId> {
+        self.all.values().map(|deferred| deferred.id).collect()
+    }
+
+    pub(super) fn spools(&mut self) -> impl Iterator<Item = &mut Spool> {
+        self.all.values_mut().map(|deferred| &mut deferred.spool)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.all
+            .values()
+            .map(|deferred| deferred.spool.waiting().1)
+            .sum()
+    }
+}
+
+impl Deferred {
+    /// `total_bytes` is the size of all deferred spools.
+    fn append(
+        &mut self,
+        frames: &[u8],
+        origin: u64,
+        limits: SpoolLimits,
+        total_bytes: u64,
+    ) -> io::Result<()> {
+        let (count, bytes) = self.spool.waiting();
+        let first = self.spool.first() + count;
+        self.checkpoint.get_or_insert(Checkpoint { first, origin });
+
+        // One destination must leave room for a short failure of another.
+        let share = limits.bytes_max / u64::from(SPOOLS_MAX)
+            + segment_bytes(limits.bytes_max)
+            + frames.len() as u64;
+        let free = limits.bytes_max.saturating_sub(total_bytes - bytes);
+        let mut rest = frames;
+        let appended = self
+            .spool
+            .append_prefix(&mut rest, free.max(share), Some(limits.when_full));
+        if appended.is_err() {
+            // The main spool keeps these records.
+            self.spool
+                .uncount_rejected(frame::split(rest, usize::MAX).1);
+        }
+        appended
+    }
+}
+
+impl Spools {
+    pub(super) fn get(&mut self, id: SpoolId) -> Option<&mut Spool> {
+        match id {
+            SpoolId::Waiting => Some(&mut self.waiting),
+            SpoolId::Dead => Some(&mut self.dead),
+            SpoolId::Deferred(_) => {
+                let mut all = self.deferred.all.values_mut();
+                all.find(|deferred| deferred.id == id)
+                    .map(|deferred| &mut deferred.spool)
+            },
+        }
+    }
+
+    pub(super) fn select(&mut self, id: SpoolId) -> io::Result<&mut Spool> {
+        self.get(id).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+}
+
+fn key_of(item: &InFlightRecord) -> u32 {
+    crc32fast::hash(
+        aws::resource_of(&item.record)
+            .unwrap_or_default()
+            .as_bytes(),
+    )
+}
+
+impl Queue {
+    /// Copies records of the main spool to the spools of their destinations, and removes them from `items`.
+    pub(crate) async fn defer(
+        self: &Arc<Self>,
+        items: &mut Vec<InFlightRecord>,
+        mode: Defer,
+    ) -> Result<(), String> {
+        if mode == Defer::IfSpoolExists && self.deferred_ids.borrow().is_empty() {
+            return Ok(());
+        }
+        let mut groups = BTreeMap::<u32, Vec<u8>>::new();
+        for item in &*items {
+            let frames = groups.entry(key_of(item)).or_default();
+            frame::put(frames, |out| out.extend_from_slice(&item.bytes));
+        }
+
+        for (key, frames) in groups {
+            if self.append_deferred(key, frames, mode).await? {
+                items.retain(|item| key_of(item) != key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends and syncs frames. Returns `false` if their destination has no spool.
+    async fn append_deferred(
+        self: &Arc<Self>,
+        key: u32,
+        frames: Vec<u8>,
+        mode: Defer,
+    ) -> Result<bool, String> {
+        let appended = self.with_spools(move |queue, spools, room| {
+            let limits = *queue.limits.lock();
+            let deferred = &mut spools.deferred;
+            let total_bytes = deferred.bytes();
+            let may_grow = room == DiskHeadroom::Plenty
+                || room == DiskHeadroom::Tight && total_bytes < segment_bytes(limits.bytes_max);
+            let may_add =
+                mode == Defer::All && may_grow && deferred.all.len() < usize::from(SPOOLS_MAX);
+            if may_add && !deferred.all.contains_key(&key) {
+                deferred.add(key)?;
+            }
+
+            let Some(own) = deferred.all.get_mut(&key) else {
+                return Ok(None);
+            };
+            if !may_grow {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            own.append(&frames, spools.waiting.first(), limits, total_bytes)?;
+            Ok(Some(own.spool.take_sync()))
+        });
+        let Some(sync) = appended.await? else {
+            return Ok(false);
+        };
+
+        let synced = spawn_blocking(sync).await;
+        let synced = synced.unwrap_or_else(|panic| Err(io::Error::from(panic)));
+        synced
+            .map(|()| true)
+            .map_err(|error| self.describe_error(&error))
+    }
+
+    pub(crate) async fn remove_if_empty(self: &Arc<Self>, id: SpoolId) -> Result<(), String> {
+        self.with_spools(move |_, spools, _| {
+            let deferred = &mut spools.deferred;
+            let found = deferred
+                .all
+                .iter()
+                .find(|(_, own)| own.id == id && own.spool.waiting().0 == 0);
+            let Some((&key, _)) = found else {
+                return Ok(());
+            };
+            deferred.all.remove(&key);
+            fs::remove_dir_all(deferred.path(key))
+        })
+        .await
+    }
+
+    /// Publishes the state of the spools. A deferred record still counts as waiting.
+    pub(super) fn publish_backlog(&self, spools: &mut Spools) {
+        let (mut count, bytes) = spools.waiting.waiting();
+        let first = spools.waiting.first();
+        let mut numbers = first..first + count;
+        for deferred in spools.deferred.all.values_mut() {
+            let delivered = deferred.spool.first();
+            if let Some(reached) = deferred.checkpoint.take_if(|next| next.first <= delivered) {
+                deferred.origin = reached.origin;
+            }
+            let (waiting, _) = deferred.spool.waiting();
+            if waiting > 0 {
+                numbers.start = numbers.start.min(deferred.origin);
+                count += waiting;
+            }
+        }
+
+        *self.spooled.lock() = numbers;
+        let total = (count, bytes + spools.deferred.bytes());
+        self.stats.spooled(total, spools.dead.waiting().0);
+        let ids = spools.deferred.ids();
+        if *self.deferred_ids.borrow() != ids {
+            self.deferred_ids.send_replace(ids);
+        }
+    }
+}
