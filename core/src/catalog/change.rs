@@ -242,6 +242,8 @@ fn check(
     let uses = kind.check(name, wanted).map_err(ChangeError::Invalid)?;
     let stored = catalog.get(kind, name).map(AsRef::as_ref);
     dependents::check_queries(kind, stored, wanted).map_err(ChangeError::Invalid)?;
+    crate::provisioning::computed_policy::check(kind, stored, wanted)
+        .map_err(ChangeError::Invalid)?;
     check_dependencies(catalog, kind, &uses)?;
     check_dependents(catalog, kind, name, wanted)?;
     alerts::rule_spec::check_rule_references(catalog, kind, wanted)

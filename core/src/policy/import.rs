@@ -11,6 +11,8 @@ use crate::json::{self, Json, JsonLimits};
 
 const DOMAIN_NAME: &str = "iot:DomainName";
 const SECURE_TRANSPORT: &str = "aws:SecureTransport";
+/// Starts the text that stands for a computed part of a template's policy.
+pub(crate) const PLACEHOLDER: &str = "_PARAMETER_";
 
 /// The region and account in which a policy applied.
 #[derive(Clone, Copy, Debug, Default)]
@@ -33,6 +35,26 @@ pub struct ImportedPolicy {
 
 /// Removes the parts of an AWS policy that have no effect. Fails if an unsupported part could have one.
 pub fn import(text: &str, source: ArnScope<'_>) -> Result<ImportedPolicy, PolicyError> {
+    let cleaned = clean(text, source)?;
+    let document = cleaned.document.to_string();
+    let policy = Policy::parse(&document)?;
+    Ok(ImportedPolicy {
+        document,
+        policy,
+        warnings: cleaned.warnings,
+        problems: cleaned.problems,
+    })
+}
+
+/// Like [`ImportedPolicy`], for a document that may have computed parts.
+#[derive(Clone, Debug)]
+pub struct CleanedDocument {
+    pub document: Value,
+    pub warnings: Vec<String>,
+    pub problems: Vec<String>,
+}
+
+pub(crate) fn clean(text: &str, source: ArnScope<'_>) -> Result<CleanedDocument, PolicyError> {
     let mut document = Value::from(read(text)?);
     let mut warnings = Vec::new();
     let mut problems = Vec::new();
@@ -69,14 +91,49 @@ pub fn import(text: &str, source: ArnScope<'_>) -> Result<ImportedPolicy, Policy
         }
     }
 
-    let document = document.to_string();
-    let policy = Policy::parse(&document)?;
-    Ok(ImportedPolicy {
+    Ok(CleanedDocument {
         document,
-        policy,
         warnings,
         problems,
     })
+}
+
+/// Rejects a restriction that matches nothing, whatever replaces its placeholders.
+pub(crate) fn check_restrictions(document: &Value) -> Result<(), PolicyError> {
+    let statements = document.get("Statement").map(entries).unwrap_or_default();
+    for (index, mut statement) in statements.into_iter().enumerate() {
+        if !restricts(&statement) {
+            continue;
+        }
+        let place = PolicyLocation::Statement(index + 1);
+        let original = read(&statement.to_string())?;
+        let mut removed = Vec::new();
+        remove_ineffective(&mut statement, place, &mut removed)?;
+        if !removed.is_empty() {
+            document::statement(&original, place, Subject::Device)?;
+        }
+    }
+    Ok(())
+}
+
+fn restricts(statement: &Value) -> bool {
+    !is_allow(statement) || statement.get("NotResource").is_some()
+}
+
+/// Whether a placeholder hides an action or the type of a resource.
+fn has_computed_type(statement: &Value) -> bool {
+    let is_computed = |entry: &str| {
+        let head = entry.split('/').next().unwrap_or_default();
+        let kind = head
+            .strip_prefix("arn:aws:iot:")
+            .and_then(|rest| rest.splitn(3, ':').nth(2));
+        kind.unwrap_or(head).contains(PLACEHOLDER)
+    };
+    ["Action", "Resource", "NotResource"]
+        .into_iter()
+        .filter_map(|element| statement.get(element))
+        .flat_map(entries)
+        .any(|entry| entry.as_str().is_some_and(is_computed))
 }
 
 /// Removes the `Allow` entries that match nothing. Returns `None` unless the result is valid and allows something.
@@ -86,8 +143,9 @@ pub(crate) fn without_ineffective_allows(text: &str) -> Option<String> {
     let mut kept = Vec::new();
     for (index, mut statement) in entries(statements).into_iter().enumerate() {
         let place = PolicyLocation::Statement(index + 1);
-        let restricts = !is_allow(&statement) || statement.get("NotResource").is_some();
-        if restricts || remove_ineffective(&mut statement, place, &mut Vec::new()).ok()? {
+        if restricts(&statement)
+            || remove_ineffective(&mut statement, place, &mut Vec::new()).ok()?
+        {
             kept.push(statement);
         }
     }
@@ -231,7 +289,10 @@ fn is_foreign(arn: &str, source: ArnScope<'_>) -> bool {
         return false;
     };
     let differs = |pattern: &str, own: &str| {
-        !pattern.is_empty() && !pattern.contains(['/', '$']) && !resource::matches(pattern, own)
+        !pattern.is_empty()
+            && !pattern.contains(PLACEHOLDER)
+            && !pattern.contains(['/', '$'])
+            && !resource::matches(pattern, own)
     };
     !region.contains(['/', '$'])
         && (differs(region, source.region) || fields.len() > 5 && differs(account, own_account))
@@ -256,20 +317,27 @@ fn remove_ineffective(
     place: PolicyLocation,
     warnings: &mut Vec<String>,
 ) -> Result<bool, PolicyError> {
+    if has_computed_type(statement) {
+        return Ok(true);
+    }
+    // The real value of a placeholder may be valid.
+    let is_computed = statement.to_string().contains(PLACEHOLDER);
+    let reject = |error: PolicyError| if is_computed { Ok(true) } else { Err(error) };
+
     while let Err(error) =
         document::statement(&read(&statement.to_string())?, place, Subject::Device)
     {
         let (PolicyError::Value { element, value, .. }, Some(fields)) =
             (&error, statement.as_object_mut())
         else {
-            return Err(error);
+            return reject(error);
         };
         let mut remaining = fields.get(*element).map(entries).unwrap_or_default();
         let position = remaining
             .iter()
             .position(|entry| entry.as_str() == Some(value.as_str()));
         let Some(position) = position.filter(|_| is_ineffective(element, value)) else {
-            return Err(error);
+            return reject(error);
         };
 
         warnings.push(format!("{error} (removed, because it has no effect)"));

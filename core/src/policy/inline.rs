@@ -1,8 +1,12 @@
 //! Validates inline policies, which are stored in a certificate's record instead of the catalog.
 
+use serde_json::json;
 use thiserror::Error;
 
-use super::{DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY, Policy, PolicyError, Variable};
+use super::{
+    DEFAULT_DEVICE_POLICY, DEVICE_ROOTS, NO_PERMISSIONS_POLICY, Policy, PolicyError, Variable,
+    document::VERSION,
+};
 use crate::{certificates::INLINE_POLICY_BYTES_MAX, ids::Name};
 
 #[derive(Debug, PartialEq, Eq, Error)]
@@ -36,4 +40,63 @@ pub fn check_inline_policy(name: &Name, document: &str) -> Result<(), InlinePoli
         return Err(InlinePolicyError::TooLong);
     }
     Ok(())
+}
+
+/// Documents that declare a device topic of an inline policy. The rules find such topics only in the catalog.
+pub struct DownlinkPolicy {
+    pub exact: String,
+    /// Keeps only the first level and the device's level, for topics that differ for each device.
+    pub broad: String,
+}
+
+impl DownlinkPolicy {
+    pub fn all_of(document: &str) -> Vec<Self> {
+        let topics = Policy::parse(document)
+            .as_ref()
+            .map(Policy::downlink_topics)
+            .unwrap_or_default();
+        topics
+            .iter()
+            .filter(|topic| !DEVICE_ROOTS.iter().any(|root| topic.starts_with(root)))
+            .map(|topic| Self {
+                exact: allow_receive(topic),
+                broad: allow_receive(&broaden(topic)),
+            })
+            .collect()
+    }
+}
+
+fn broaden(topic: &str) -> String {
+    let levels = topic.split('/').enumerate().map(|(index, level)| {
+        if index == 0 || level.contains("{device}") {
+            level
+        } else {
+            "*"
+        }
+    });
+    levels.collect::<Vec<_>>().join("/")
+}
+
+fn allow_receive(topic: &str) -> String {
+    let topic = topic.replace("{device}", "${iot:Connection.Thing.ThingName}");
+    let statement =
+        json!({"Effect": "Allow", "Action": "iot:Receive", "Resource": format!("topic/{topic}")});
+    json!({"Version": VERSION, "Statement": [statement]}).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_custom_device_topic_needs_a_downlink_policy() {
+        let policies = DownlinkPolicy::all_of(&allow_receive("doors/7/{device}"));
+        let topics = |document: &str| Policy::parse(document).unwrap().downlink_topics();
+        assert_eq!(topics(&policies[0].exact), ["doors/7/{device}"]);
+        assert_eq!(topics(&policies[0].broad), ["doors/*/{device}"]);
+
+        for topic in ["doors/7", "$aws/things/{device}/*"] {
+            assert!(DownlinkPolicy::all_of(&allow_receive(topic)).is_empty());
+        }
+    }
 }

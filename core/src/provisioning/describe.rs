@@ -139,7 +139,7 @@ impl EvalContext<'_> {
                 let document = document_text(&document.resolve(self)?);
                 match Policy::parse(&document) {
                     Ok(_) => Ok(TemplatePolicy::Document(document)),
-                    // An import cannot clean a document that depends on parameters.
+                    // The parameters can make an entry ineffective.
                     Err(error) => crate::policy::without_ineffective_allows(&document)
                         .map(TemplatePolicy::Document)
                         .ok_or_else(|| invalid_value("PolicyDocument", &document, &error)),

@@ -7,6 +7,7 @@
 //! a template.
 
 pub(crate) mod ca_spec;
+pub(crate) mod computed_policy;
 mod describe;
 mod enrol;
 mod expression;
@@ -20,6 +21,7 @@ pub(crate) mod template_versions;
 mod tests;
 
 pub use ca_spec::CaSpec;
+pub use computed_policy::import_policy_document;
 pub use describe::{ResolvedTemplate, Source, TemplatePolicy, Thing};
 pub use enrol::{
     EnrollmentAttributes, EnrollmentContext, EnrollmentCredential, ProvisioningDeniedError,

@@ -117,3 +117,22 @@ async fn an_imported_device_cannot_be_claimed_and_renews_with_its_inline_policy(
         .json();
     assert_eq!(stored["inline_policies"]["own"], policy("Allow", "lamp"));
 }
+
+#[tokio::test]
+async fn the_catalog_declares_a_device_topic_of_inline_policies_once() {
+    const RESOURCE: &str = "topic/doors/${iot:Connection.Thing.ThingName}/open";
+    let api = Api::new().await;
+    let statement = json!({"Effect": "Allow", "Action": "iot:Receive", "Resource": RESOURCE});
+    let document = json!({"Version": "2012-10-17", "Statement": [statement]}).to_string();
+    for thing in ["a", "b"] {
+        let certificate = path(&import(&api, thing, thing).await);
+        let target = format!("{certificate}/inline-policies/own");
+        assert_eq!(
+            api.send("PUT", &target, &[JSON], &document).await.status,
+            200
+        );
+    }
+
+    let listed = api.get("/api/v1/policies").await.json().to_string();
+    assert_eq!(listed.matches(RESOURCE).count(), 1, "{listed}");
+}

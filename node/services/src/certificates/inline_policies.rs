@@ -5,7 +5,9 @@ use umbel_core::{
     certificates::{Certificate, CertificateId, INLINE_POLICY_BYTES_MAX, InlinePolicies},
     cluster::Release,
     ids::Name,
-    policy::{InlinePolicyError, NO_PERMISSIONS_POLICY, Versions, check_inline_policy},
+    policy::{
+        DownlinkPolicy, InlinePolicyError, NO_PERMISSIONS_POLICY, Versions, check_inline_policy,
+    },
 };
 
 use super::{
@@ -13,6 +15,10 @@ use super::{
     records::Refused,
 };
 use crate::{Services, catalog};
+
+const DOWNLINK_PREFIX: &str = "downlink:";
+/// The second half is for broad patterns.
+const DOWNLINKS_MAX: usize = 1_000;
 
 fn is_supported(services: &Services) -> bool {
     services.cluster.0.nodes.oldest_release() >= Release::V0_4
@@ -32,8 +38,64 @@ pub(super) fn accepts(
         && check_inline_policy(name, document).is_ok()
 }
 
+/// Prepares the catalog for an inline policy. Call it before a certificate gets the policy.
+pub(super) async fn prepare(
+    services: &Services,
+    document: &str,
+    by: &str,
+) -> Result<(), catalog::Refused> {
+    for policy in DownlinkPolicy::all_of(document) {
+        match Box::pin(declare_downlink(services, policy, by)).await {
+            Ok(()) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
+            // Inline policies are the remedy for a full catalog, so they must work with one.
+            Err(catalog::Refused::Rejected(error @ ChangeError::Full { .. })) => {
+                tracing::warn!(%error, "rules cannot protect a device topic of an inline policy");
+            },
+            Err(refused) => return Err(refused),
+        }
+    }
+    enable(services, by).await
+}
+
+async fn declare_downlink(
+    services: &Services,
+    policy: DownlinkPolicy,
+    by: &str,
+) -> Result<(), catalog::Refused> {
+    let exists = |document: &str| versions(services, &downlink_name(document)).is_some();
+    if exists(&policy.exact) || exists(&policy.broad) {
+        return Ok(());
+    }
+    let count = services.catalog.read(|catalog| {
+        let all = catalog.list(Kind::Policy, None);
+        all.filter(|(name, _)| name.as_str().starts_with(DOWNLINK_PREFIX))
+            .count()
+    });
+    if count >= DOWNLINKS_MAX {
+        let what = "device topics of inline policies".into();
+        return Err(ChangeError::Full {
+            what,
+            max: DOWNLINKS_MAX,
+        }
+        .into());
+    }
+
+    let document = if count < DOWNLINKS_MAX / 2 {
+        policy.exact
+    } else {
+        policy.broad
+    };
+    let name = downlink_name(&document);
+    let create = (Verb::Create(document), Conditions::default());
+    revise(services, &name, create, by).await.map(drop)
+}
+
+fn downlink_name(document: &str) -> Name {
+    Name::parse(&format!("{DOWNLINK_PREFIX}{:.32}", hash(document))).expect("a valid name")
+}
+
 /// Makes every node read the policies of certificates. Only the first call changes the catalog.
-pub(super) async fn enable(services: &Services, by: &str) -> Result<(), catalog::Refused> {
+async fn enable(services: &Services, by: &str) -> Result<(), catalog::Refused> {
     let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
     if versions(services, &placeholder).is_some_and(|(_, known)| known.is_attachable()) {
         return Ok(());
@@ -55,7 +117,7 @@ pub async fn put(
         return Err(catalog::Refused::from(ChangeError::State(why.to_owned())).into());
     }
 
-    enable(services, by).await?;
+    prepare(services, document, by).await?;
     let changed = change(services, id, |record| {
         record.inline_policies.insert(name.clone(), document.into());
         add_name(services, record, name);
@@ -124,7 +186,7 @@ pub(crate) async fn prepare_import(
             )));
         }
         if accepts(services, &record.inline_policies, &name, &document) {
-            enable(services, by).await?;
+            prepare(services, &document, by).await?;
             record.inline_policies.insert(name, document);
             continue;
         }

@@ -453,7 +453,7 @@ async fn store_document(
             created => return created.map(|()| name),
         }
     }
-    inline_policies::enable(services, by).await?;
+    inline_policies::prepare(services, document, by).await?;
     inline.insert(name.clone(), document.into());
     Ok(name)
 }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use umbel_core::{
     catalog::{EVENTS_SETTING, EventType},
     import::{Action, Failure, Key, Report},
-    policy,
+    provisioning::import_policy_document,
     rules::aws::{self, NamedSink},
 };
 
@@ -195,23 +195,21 @@ impl Import {
                 policies.push(name.clone());
                 *name = policy_name(name);
             }
-            // A document with parameters does not parse here. The cluster validates it.
-            if let Some(inline) = part.pointer_mut("/Properties/PolicyDocument")
-                && let Ok(imported) = policy::import(
-                    &inline
-                        .as_str()
-                        .map_or_else(|| inline.to_string(), str::to_owned),
-                    self.run.source.arn_scope(),
-                )
-                && !(imported.warnings.is_empty() && imported.problems.is_empty())
-            {
-                let report = Report {
-                    problems: imported.problems,
-                    warnings: imported.warnings,
-                    ..Report::default()
-                };
-                self.list_findings(key, &report)?;
-                *inline = imported.document.into();
+            let Some(inline) = part.pointer_mut("/Properties/PolicyDocument") else {
+                continue;
+            };
+            match import_policy_document(inline, self.run.source.arn_scope()) {
+                Ok(Some(cleaned)) => {
+                    let report = Report {
+                        problems: cleaned.problems,
+                        warnings: cleaned.warnings,
+                        ..Report::default()
+                    };
+                    self.list_findings(key, &report)?;
+                    *inline = cleaned.document;
+                },
+                Ok(None) => {},
+                Err(error) => return Ok(Err(Failure::Skipped(format!("its policy: {error}")))),
             }
         }
 
