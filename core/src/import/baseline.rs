@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{Failure, SourceId};
+use super::{Failure, PolicyEdit, SourceId};
 
 /// Sources that can share one identical item.
 const SOURCES_MAX: usize = 32;
@@ -25,7 +25,10 @@ pub fn names_in<'a>(fields: &'a Fields, set: &'a str) -> impl Iterator<Item = (&
 pub struct Baseline {
     /// Empty after the import has deleted the item.
     sources: Vec<SourceId>,
-    hashes: BTreeMap<String, u64>,
+    pub(super) hashes: BTreeMap<String, u64>,
+    /// By policy name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) edits: BTreeMap<String, PolicyEdit>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -103,6 +106,7 @@ impl Baseline {
     /// Makes a source win the next merge. The other sources remain origins of the item.
     pub fn overwrite(&mut self, source: &SourceId, local: Option<&Fields>) {
         self.hashes.clear();
+        self.edits.clear();
         if let Some(local) = local {
             self.set_all(local);
         }

@@ -2,6 +2,7 @@
 
 mod baseline;
 mod limits;
+mod rotation;
 
 use std::{collections::BTreeMap, fmt};
 
@@ -10,6 +11,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     baseline::{Baseline, Fields, Merged, names_in},
     limits::{LimitUse, limit_uses},
+    rotation::PolicyEdit,
 };
 use crate::{certificates::Status, policy::ArnScope};
 
@@ -17,6 +19,9 @@ use crate::{certificates::Status, policy::ArnScope};
 pub const THING: &str = "thing";
 pub const SHADOW: &str = "shadow";
 pub const CERTIFICATE: &str = "certificate";
+
+/// The set of a certificate's policies in its [`Fields`].
+pub const POLICY: &str = "policy";
 
 /// An account in one region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +141,8 @@ pub enum Action {
     },
     /// Fails unless every node runs release 0.4.
     CheckRelease,
+    /// Reports the policies of a certificate that users have detached or edited.
+    ListEdits,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -160,6 +167,9 @@ pub struct CertificateCopy {
     /// The `policies` without an `Allow`. In a dry run, the catalog does not have their documents.
     #[serde(default)]
     pub deny_policies: Vec<String>,
+    /// The edits of certificates that this one may replace.
+    #[serde(default)]
+    pub edits: Vec<PolicyEdit>,
 }
 
 /// The reason why an item is not imported.
@@ -201,6 +211,7 @@ pub struct Report {
     pub obsolete: Vec<Key>,
     /// Set in a dry run, whose items add up only in the client.
     pub limits: Vec<LimitUse>,
+    pub edits: Vec<PolicyEdit>,
     pub has_changed: bool,
 }
 

@@ -131,8 +131,8 @@ def test_a_policy_per_device_stays_out_of_the_catalog(node, untidy):
         "u-own-1",
         "u-own-2",
         "u-quarantine",
-        "u-inbox",
     }
+    assert any(name.startswith("downlink:") for name in names)
     assert "cluster inline-policies" in (node.folder / untidy.summary["warnings_file"]).read_text()
     own = node.connect("u-own", untidy.own)
     assert [own.may_publish(f"u/own/{number}") for number in [1000, 1]] == [True, False]
@@ -368,6 +368,42 @@ def test_a_change_in_umbel_hides_no_withdrawal(node):
     assert client.code == 0
     assert not client.may_publish("h/wide")
     assert node.connect("h-inactive", inactive).code != 0
+
+
+def test_a_rotation_restores_no_detached_policy(node):
+    account = Account(node, 12)
+    connect = account.policy("t-connect", CONNECT)
+    wide, admin = (account.policy(name, EVERYTHING) for name in ["t-wide", "t-admin"])
+    old, old_app = account.device("t-door", connect, wide), account.certificate([], [connect, admin])
+    account.migrate()
+
+    def policies(certificate):
+        return set(node.api("GET", f"certificates/{certificate.id}")["policies"])
+
+    node.api("DELETE", f"certificates/{old.id}/policies/{wide}")
+    node.api("DELETE", f"certificates/{old_app.id}/policies/{admin}")
+    old.things, old.policies, old.status = [], [], "INACTIVE"
+    account.migrate("--ignore", "client-id")
+
+    new, other = (account.device(name, connect, wide) for name in ["t-door", "t-other"])
+    new_app = account.certificate([], [connect, admin])
+    for _ in range(2):
+        assert subjects(account.migrate(code=3)) == {f"certificate {new_app.id}"}
+        assert [policies(one) for one in [new, new_app, other]] == [{connect}, {connect}, {connect, wide}]
+    account.migrate("--ignore", "rotation")
+    assert [policies(one) for one in [new, new_app]] == [{connect}, {connect, admin}]
+
+
+def test_a_deletion_keeps_a_used_certificate_without_a_thing(node):
+    account = Account(node, 13)
+    used, unused = (account.certificate([], [account.policy("k-wide", EVERYTHING)]) for _ in range(2))
+    account.migrate()
+
+    client = node.connect("k-backend", used)
+    account.certificates = {}
+    assert subjects(account.migrate("--delete", code=3)) == {f"deletion of certificate {used.id}"}
+    assert client.may_publish("k/alive")
+    assert node.connect("k-unused", unused).code != 0
 
 
 def test_an_operator_cannot_import_an_inline_policy(node):

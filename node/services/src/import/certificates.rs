@@ -10,7 +10,8 @@ use umbel_core::{
     },
     ids::{DeviceId, Name},
     import::{
-        Baseline, CERTIFICATE, CertificateCopy, Failure, Fields, Key, Report, THING, names_in,
+        Baseline, CertificateCopy, Failure, Fields, Key, POLICY, PolicyEdit, Report, THING,
+        names_in,
     },
     policy::{NO_PERMISSIONS_POLICY, check_inline_policy},
 };
@@ -23,8 +24,7 @@ use super::{
 use crate::certificates::{Refused, policies};
 
 const STATUS: &str = "status";
-const POLICY: &str = "policy";
-/// The certificates of one thing that are searched for edited policies.
+/// The certificates of one thing that are searched for a restored policy.
 const SIBLINGS_MAX: usize = 1_000;
 
 impl Importer<'_> {
@@ -48,6 +48,9 @@ impl Importer<'_> {
 
         let local = current.as_ref().map(local_fields);
         let wanted = source_fields(copy);
+        if let Some(current) = current.as_ref().filter(|_| loaded.is_stored()) {
+            track_edits(&mut loaded.baseline, current);
+        }
         self.claim(&mut loaded, local.as_ref(), &wanted)?;
         let mut is_deactivated_by_user = false;
         if let Some(current) = &current {
@@ -67,8 +70,9 @@ impl Importer<'_> {
         }
 
         if !self.overwrites(key) {
-            let known = local.as_ref().filter(|_| loaded.is_stored());
-            Box::pin(self.inherit_edits(key, known, &mut report)).await?;
+            loaded
+                .baseline
+                .inherit_edits(copy, local.as_ref(), &mut report);
         }
 
         let next = self.with_fields(parsed, &report.fields)?;
@@ -88,67 +92,58 @@ impl Importer<'_> {
         Ok(report)
     }
 
-    /// Gives a new attachment the inline policy that a user has edited for the same thing, so that a rotation keeps the edit.
-    /// `known` has the fields of an earlier copy.
-    async fn inherit_edits(
-        &self,
-        key: &Key,
-        known: Option<&Fields>,
-        report: &mut Report,
-    ) -> ItemResult<()> {
-        let merged = report.fields.clone();
-        let is_new = |field: &str| known.is_none_or(|fields| !fields.contains_key(field));
-        if !merged.keys().any(|field| is_new(field.as_str())) {
-            return Ok(());
+    pub(super) async fn list_edits(&self, key: &Key) -> ItemResult {
+        let mut report = Report::default();
+        let mut loaded = self.load(key).await?;
+        let is_foreign = loaded.baseline.has_source() && !loaded.baseline.is_from(&self.run.source);
+        if !loaded.is_stored() || is_foreign || self.overwrites(key) {
+            return Ok(report);
+        }
+        if let Some(current) = self.certificate(key).await? {
+            track_edits(&mut loaded.baseline, &current);
         }
 
-        let things: Vec<String> = names_in(&merged, THING)
-            .map(|(name, _)| name.to_owned())
-            .collect();
-        for thing in things {
-            let edits = Box::pin(self.edited_policies(key, &thing)).await?;
-            for (field, document) in edits {
-                let differs = merged.get(&field).is_some_and(|own| *own != document);
-                if differs && (is_new(&field) || is_new(&format!("{THING} {thing}"))) {
-                    report.warnings.push(format!(
-                        "it gets the {field} as edited in Umbel for {thing}"
-                    ));
-                    report.fields.insert(field, document);
-                    report.has_changed = true;
+        for mut edit in loaded.baseline.into_edits() {
+            let things = std::mem::take(&mut edit.things);
+            for thing in &things {
+                if !Box::pin(self.is_superseded(&edit, thing)).await? {
+                    edit.things.push(thing.clone());
                 }
             }
+            if things.is_empty() || !edit.things.is_empty() {
+                report.edits.push(edit);
+            }
         }
-        Ok(())
+        Ok(report)
     }
 
-    /// Returns the edited inline policies of a thing's other certificates. The one that changed last wins.
-    async fn edited_policies(&self, key: &Key, thing: &str) -> ItemResult<Fields> {
+    /// Whether a thing has regained a detached policy with another certificate.
+    async fn is_superseded(&self, edit: &PolicyEdit, thing: &str) -> ItemResult<bool> {
+        if edit.document.is_some() {
+            return Ok(false);
+        }
         let filter = Filter {
+            statuses: vec![Status::Active],
             device: Some(DeviceId::parse(thing).map_err(invalid)?),
+            policy: Some(Name::parse(&edit.policy).map_err(invalid)?),
             ..Filter::default()
         };
         let page = self.services.certificates.list(filter, None, SIBLINGS_MAX);
-        let mut siblings = page.await.map_err(item_error)?.certificates;
-        siblings.sort_by_key(|sibling| sibling.changed_at);
+        let siblings = page.await.map_err(item_error)?.certificates;
+        Ok(siblings.iter().any(|sibling| sibling.changed_at > edit.at))
+    }
 
-        let mut edits = Fields::new();
-        for sibling in siblings {
-            let other = Key::new(CERTIFICATE, &sibling.id.to_string());
-            if other == *key || sibling.inline_policies.is_empty() {
-                continue;
-            }
-            // This batch may be updating the sibling. A record older than its baseline would look edited.
-            let loaded = self.load(&other).await?;
-            let current = self.certificate(&other).await?;
-            let local = current.as_ref().map(local_fields).unwrap_or_default();
-            for (field, document) in &local {
-                let is_inline = field.starts_with(POLICY) && !document.is_empty();
-                if is_inline && loaded.is_stored() && !loaded.baseline.matches(&local, field) {
-                    edits.insert(field.clone(), document.clone());
-                }
-            }
+    pub(super) async fn is_certificate_used(&self, key: &Key) -> ItemResult<bool> {
+        let Some(current) = self.certificate(key).await? else {
+            return Ok(false);
+        };
+        if current.last_used.is_some() || current.device.is_some() {
+            return Ok(current.last_used.is_some());
         }
-        Ok(edits)
+        // `last_used` lags behind a connect, and no thing shows this certificate's presence.
+        let ids = [current.id];
+        let clients = self.services.cluster.certificate_clients(&ids).await;
+        Ok(!clients.is_empty())
     }
 
     /// Fails if a record without a baseline differs from the source, and either side may have changed.
@@ -242,6 +237,7 @@ impl Importer<'_> {
         let Some(current) = self.certificate(key).await? else {
             return Ok(());
         };
+        track_edits(baseline, &current);
         let before = local_fields(&current);
         let mut after = before.clone();
         after.retain(|name, _| !name.starts_with(POLICY));
@@ -364,6 +360,11 @@ impl Importer<'_> {
     }
 }
 
+fn track_edits(baseline: &mut Baseline, current: &Certificate) {
+    let id = current.id.to_string();
+    baseline.track_edits(&id, &local_fields(current), current.changed_at);
+}
+
 /// Fails if a thing that this run has skipped would gain an active certificate.
 fn check_skipped_things(
     current: Option<&Certificate>,
@@ -457,6 +458,7 @@ fn local_fields(certificate: &Certificate) -> Fields {
         skipped_things: Vec::new(),
         policies: policies.collect(),
         deny_policies: Vec::new(),
+        edits: Vec::new(),
     })
 }
 

@@ -136,6 +136,7 @@ impl<'a> Importer<'a> {
                 Box::pin(self.withdraw_certificate(key, *status))
             },
             (Action::CompareShadows(names), THING) => Box::pin(self.compare_shadows(key, names)),
+            (Action::ListEdits, CERTIFICATE) => Box::pin(self.list_edits(key)),
             (Action::CheckOrigin, _) => Box::pin(self.check_origin(key)),
             (Action::Delete, _) => Box::pin(self.delete(key, prepared)),
             (Action::DeleteInlined, "policy") => Box::pin(self.delete_inlined(key, prepared)),
@@ -279,6 +280,9 @@ impl<'a> Importer<'a> {
             if Box::pin(self.has_connected(thing)).await? {
                 return Err(kept(&format!("the device {thing} has connected to Umbel")));
             }
+        }
+        if key.kind == CERTIFICATE && Box::pin(self.is_certificate_used(key)).await? {
+            return Err(kept("a client has used it with Umbel"));
         }
         if !baseline.matches_all(&local) {
             return Err(kept("it has changed in Umbel"));

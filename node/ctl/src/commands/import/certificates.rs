@@ -60,12 +60,10 @@ impl Import {
             .zip(&certificates)
             .map(|(summary, certificate)| {
                 let certificate = certificate.as_ref().map_err(Failure::clone);
-                let action =
-                    certificate.and_then(|certificate| self.plan_certificate(certificate, &inline));
-                (
-                    Key::new(CERTIFICATE, string(summary, "/certificateId")),
-                    action,
-                )
+                let id = string(summary, "/certificateId");
+                let action = certificate
+                    .and_then(|certificate| self.plan_certificate(id, certificate, &inline));
+                (Key::new(CERTIFICATE, id), action)
             });
         let planned = planned.collect();
         let reports = self.submit(planned).await?;
@@ -103,7 +101,7 @@ impl Import {
                 && matches!(self.state.get(POLICY, name), Some(Entry::Policy(_)))
             {
                 let detail = format!(
-                    "its inline policy {name} was edited in Umbel, but certificates that share no thing with it get the source's version: make the same edit in the source, and use --overwrite"
+                    "its inline policy {name} was edited in Umbel, but the certificates of other things get the source's version: make the same edit in the source, and use --overwrite"
                 );
                 self.problem(key, &detail)?;
             }
@@ -143,12 +141,7 @@ impl Import {
                 Err(failure) => self.record(policy_key(name), failure.into(), Entry::Imported)?,
             }
         }
-        let mut shared = unfit_for_inline(certificates, &policies);
-        for (name, policy) in &policies {
-            if self.add_downlinks(policy)? && !shared.contains(name) {
-                shared.push(name.clone());
-            }
-        }
+        let shared = unfit_for_inline(certificates, &policies);
         self.copy_policies(&shared).await?;
 
         let mut documents = InlineDocuments::new();
@@ -176,6 +169,7 @@ impl Import {
 
     fn plan_certificate(
         &self,
+        id: &str,
         certificate: &SourceCertificate,
         inline: &InlineDocuments,
     ) -> Result<Action, Failure> {
@@ -226,6 +220,10 @@ impl Import {
             status: certificate.status,
             things,
             skipped_things,
+            edits: policies
+                .keys()
+                .filter_map(|policy| self.inherited_edit(id, &certificate.things, policy))
+                .collect(),
             deny_policies: self.deny_policies(&policies),
             policies,
         }))

@@ -10,6 +10,7 @@ mod devices;
 mod findings;
 mod policies;
 mod resources;
+mod rotations;
 mod rules;
 mod source;
 mod state;
@@ -53,6 +54,7 @@ const STEPS: &[Step] = &[
     |import| Box::pin(import.groups()),
     |import| Box::pin(import.templates()),
     |import| Box::pin(import.things()),
+    |import| Box::pin(import.collect_policy_edits()),
     |import| Box::pin(import.certificates()),
     |import| Box::pin(import.delete_inlined_policies()),
     |import| Box::pin(import.events()),

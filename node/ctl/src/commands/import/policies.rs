@@ -29,9 +29,6 @@ const UNSHARED_TARGETS_MAX: usize = 4;
 const SHARED_MAX: u64 = 5_000;
 /// The journal's kind for policies that the catalog had before this run.
 const EXISTING: &str = "existing policy";
-/// The journal's kind for the topics on which catalog policies let a device receive under its name.
-const DOWNLINK: &str = "downlink topic";
-const DOWNLINKS_MAX: usize = 1_000;
 
 impl Import {
     pub(super) async fn check_release(&mut self) -> Outcome {
@@ -158,21 +155,6 @@ impl Import {
         Ok(())
     }
 
-    /// Returns whether a policy is the first with one of its device topics. Rules find those topics only in the catalog.
-    pub(super) fn add_downlinks(&mut self, imported: &ImportedPolicy) -> Outcome<bool> {
-        let mut is_first = false;
-        for topic in imported.policy.downlink_topics() {
-            if !topic.starts_with("$aws/")
-                && self.state.get(DOWNLINK, &topic).is_none()
-                && self.state.all(DOWNLINK).count() < DOWNLINKS_MAX
-            {
-                self.remember(Key::new(DOWNLINK, &topic), Entry::Imported)?;
-                is_first = true;
-            }
-        }
-        Ok(is_first)
-    }
-
     pub(super) async fn copy_policies(&mut self, names: &[String]) -> Outcome {
         let mut planned = Vec::new();
         for (name, policy) in names.iter().zip(self.read_policies(names).await?) {
@@ -181,7 +163,6 @@ impl Import {
                 self.warning(&key, warning)?;
             }
             if let Ok(policy) = &policy {
-                self.add_downlinks(policy)?;
                 for problem in &policy.problems {
                     self.problem(&key, problem)?;
                 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use umbel_core::import::{Failure, Key};
+use umbel_core::import::{Failure, Key, PolicyEdit};
 
 use crate::{clock, terminal::escape_text};
 
@@ -65,6 +65,7 @@ pub(super) enum Entry {
     InlinePolicy {
         is_used: bool,
     },
+    PolicyEdit(Box<PolicyEdit>),
     /// A static group or a thing, with the policies of all its groups.
     Member {
         policies: Vec<String>,

@@ -1,0 +1,92 @@
+//! Finds the certificates that a new one may replace. AWS does not record rotations, so only a shared thing identifies one.
+
+use umbel_core::{
+    certificates::Certificate,
+    import::{Action, CERTIFICATE, Key, PolicyEdit},
+};
+
+use super::{Import, Outcome, at, state::Entry, string};
+
+/// The journal's kind for the latest edit of a policy. The name is `POLICY THING`.
+const EDIT: &str = "policy edit";
+const NO_THING: &str = "";
+const ANY_THING: &str = "*";
+
+impl Import {
+    /// Runs before any certificate is copied, so that the order of the source's list does not matter.
+    pub(super) async fn collect_policy_edits(&mut self) -> Outcome {
+        let cursor = self.state.position.cursor.clone();
+        let (page, next) = self.local_page("certificates", cursor).await?;
+        self.state.position.cursor = next;
+        let planned: Vec<_> = page
+            .iter()
+            .filter(|item| at(item, "/origin") == Certificate::IMPORTED)
+            .map(|item| {
+                (
+                    Key::new(CERTIFICATE, string(item, "/id")),
+                    Ok(Action::ListEdits),
+                )
+            })
+            .collect();
+
+        for (key, report) in self.submit(planned).await? {
+            self.list_findings(&key, &report)?;
+            for mut edit in report.edits {
+                let things = std::mem::take(&mut edit.things);
+                self.remember_edit(ANY_THING, &edit)?;
+                if things.is_empty() {
+                    self.remember_edit(NO_THING, &edit)?;
+                }
+                for thing in things {
+                    edit.things = vec![thing.clone()];
+                    self.remember_edit(&thing, &edit)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the edit of a policy that may concern a certificate with these things.
+    pub(super) fn inherited_edit(
+        &self,
+        certificate: &str,
+        things: &[String],
+        policy: &str,
+    ) -> Option<PolicyEdit> {
+        let shared = things
+            .iter()
+            .filter_map(|thing| self.policy_edit(policy, thing));
+        if let Some(edit) = shared.max_by_key(|edit| edit.at) {
+            return Some(edit.clone());
+        }
+        if Key::new("rotation", certificate).is_selected_by(&self.options.ignore) {
+            return None;
+        }
+
+        // Certificates of different things belong to different devices.
+        let thing = if things.is_empty() {
+            ANY_THING
+        } else {
+            NO_THING
+        };
+        self.policy_edit(policy, thing).cloned()
+    }
+
+    fn policy_edit(&self, policy: &str, thing: &str) -> Option<&PolicyEdit> {
+        let Entry::PolicyEdit(edit) = self.state.get(EDIT, &format!("{policy} {thing}"))? else {
+            return None;
+        };
+        Some(edit.as_ref())
+    }
+
+    fn remember_edit(&mut self, thing: &str, edit: &PolicyEdit) -> Outcome {
+        if self
+            .policy_edit(&edit.policy, thing)
+            .is_some_and(|known| known.at > edit.at)
+        {
+            return Ok(());
+        }
+        let key = Key::new(EDIT, &format!("{} {thing}", edit.policy));
+        self.remember(key, Entry::PolicyEdit(Box::new(edit.clone())))
+    }
+}
