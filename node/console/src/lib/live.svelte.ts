@@ -2,7 +2,7 @@
  * The page's event stream. Once per second it reports which kinds of data changed, and pages reload those. The cost per
  * viewer is therefore independent of the event rate. After a reconnect, pages reload everything.
  */
-import type { Schemas } from './api';
+import { ApiError, raw, type Schemas } from './api';
 import { clock } from './clock.svelte';
 import { session } from './session.svelte';
 
@@ -22,10 +22,24 @@ const BACKOFF_MS = [500, 1000, 2000, 5000];
 /** Receives the changed topics, or `undefined` if events may have been missed. */
 type Listener = (changed: Topic[] | undefined) => void;
 
+/** Requests the stream once more, because `EventSource` hides the error response. */
+async function findRejection(): Promise<string | undefined> {
+  try {
+    const response = await raw('GET', '/api/v1/events/digest', { signal: AbortSignal.timeout(IDLE_TIMEOUT_MS) });
+    await response.body?.cancel();
+    return undefined;
+  } catch (error) {
+    // A request ID shows that the error is from the node, and not from a proxy in front of it.
+    return error instanceof ApiError && error.instance ? error.message : undefined;
+  }
+}
+
 class Live {
   state = $state<'connecting' | 'live' | 'broken'>('connecting');
   /** Time of the last digest. */
   lastDigestAt = $state(clock.now);
+  /** The reason why a running node rejects the stream, such as a lost quorum. */
+  rejection = $state<string>();
   #followed = $state.raw<{ device: string; hear?: (event: FleetEvent) => void }>();
   #listeners: Listener[] = [];
   #failures = 0;
@@ -67,6 +81,7 @@ class Live {
       source?.close();
       this.#hasMissed = true;
       if (this.#failures > 0) this.state = 'broken';
+      void findRejection().then((rejection) => (this.rejection = rejection));
       void session.refresh();
       after(BACKOFF_MS[Math.min(this.#failures++, BACKOFF_MS.length - 1)] ?? 0, begin);
     };
@@ -94,6 +109,7 @@ class Live {
     clock.sync(digest.at);
     this.state = 'live';
     this.lastDigestAt = Date.parse(digest.at);
+    this.rejection = undefined;
     this.#failures = 0;
     // A catalog change can change the user's permissions.
     if (digest.changed.includes('catalog')) void session.refresh();

@@ -10,6 +10,8 @@
   import { toasts } from '$lib/toast.svelte';
   import { Button, Icon, Status, Time } from '$lib/ui';
   import { api, ok, optional } from '$lib/api';
+  import { capitalize } from '$lib/format';
+  import Description from '$lib/parts/Description.svelte';
   import { isUsed } from './families';
   import Logo from './Logo.svelte';
   import Navigation from './Navigation.svelte';
@@ -132,8 +134,13 @@
     {#if live.state === 'broken'}
       <p class="notice warn old">
         <strong role="alert">This data is out of date.</strong>
-        The node last responded <Time at={live.lastDigestAt} />. The console is reconnecting. You can also open it on
-        another node.
+        {#if live.rejection}
+          The node is running, but rejects requests. <Description text={capitalize(live.rejection)} />.
+          {#if session.may('cluster')}<a href="/cluster">Open the cluster</a>{/if}
+        {:else}
+          The last update arrived <Time at={live.lastDigestAt} />. The console is reconnecting. If this node is down,
+          start it or open the console on another node.
+        {/if}
       </p>
     {/if}
     <Outlet />

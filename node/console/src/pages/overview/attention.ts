@@ -144,7 +144,9 @@ function lostChangeIssues({ rules = [], now }: OverviewData): Issue[] {
 function shardIssues(cluster: OverviewData['cluster']): Issue[] {
   if (!cluster || cluster.shards_served === cluster.shards) return [];
   const title = `${cluster.shards - cluster.shards_served} of ${cluster.shards} shards are unavailable`;
-  const detail = 'The devices of these shards cannot connect or be changed. The counts below do not include them.';
+  const detail =
+    'The devices of these shards cannot connect or be changed. The counts below do not include them. ' +
+    'Start the nodes that are down. If they are lost, the cluster page shows how to recover.';
   return [{ key: 'shards', tone: 'bad', title, detail, side: 'ours', href: '/cluster', button: 'Open cluster' }];
 }
 
