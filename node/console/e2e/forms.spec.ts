@@ -3,7 +3,7 @@ import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { text } from 'node:stream/consumers';
 import type { Page } from '@playwright/test';
-import { KINDS } from '../src/lib/kinds';
+import { KINDS, nounOf } from '../src/lib/kinds';
 import { test as base, expect, expectAccessible, waitForKeyboard } from './fixtures';
 
 interface Webhook {
@@ -46,7 +46,7 @@ test('a channel and an alert rule are created in forms, and the notification arr
   api,
   webhook,
 }) => {
-  const { dialog, press, field } = controls(page);
+  const { dialog, button, press, field } = controls(page);
   await page.goto('/alerts?tab=channels');
   await press('New channel');
   await field('Name').fill('on-call');
@@ -56,6 +56,8 @@ test('a channel and an alert rule are created in forms, and the notification arr
   await field('Type').selectOption('email');
   await expect(field('URL')).toHaveCount(0);
   await field('Type').selectOption('webhook');
+  await expect(field('Webhook URL')).toHaveCount(0);
+  await dialog.getByLabel('Contains a token').press('Space');
   await dialog.getByText('More options').press('Enter');
   await field('Authorization').fill('Bearer hidden');
   await field('Only named').press('Space');
@@ -67,6 +69,7 @@ test('a channel and an alert rule are created in forms, and the notification arr
   await field('Description').fill('Night shift');
   await press('Review…');
   await press('Save');
+  await expect(page.getByRole('region', { name: 'Spec' })).toContainText('webhook_url: set');
   await press('Send a test message');
   await expect(page.getByText('Delivered.')).toBeVisible();
 
@@ -76,14 +79,16 @@ test('a channel and an alert rule are created in forms, and the notification arr
   await field('Type').selectOption('metric');
   await field('Metric').fill('temp_typo');
   await field('Value above').fill('-40.5');
-  await expect(dialog).toContainText('No selected device reports the metric temp_typo');
+  await expect(dialog.locator('.notice.warn')).toContainText('temp_typo');
+  await expect(dialog).not.toContainText('The metric name');
   await field('Metric').fill('temperature');
   await field('Devices').pressSequentially('id:sim-* state:online');
   await expect(field('Devices')).toHaveValue('id:sim-* state:online');
   await press('Add to Channels');
   await expect(dialog.locator('datalist option[value=on-call]')).toBeAttached();
   await field('Channels 1').fill('on-call');
-  await expect(dialog).toContainText('1 alert would fire now');
+  await expect(dialog.getByText('1 alert would fire now')).toBeInViewport();
+  await expect(button('Create')).toBeInViewport();
   await expectAccessible(page);
   await press('Create');
   await expect
@@ -168,12 +173,17 @@ test('a sink is pasted as YAML and tested, and closing its edited form needs con
     await press('Keep editing');
     await expect(field('Topics 1')).toHaveValue('archive/#');
   }
+  await press('Run test');
+  await expect(dialog).toContainText('The test passed');
+  expect(webhook.received).toHaveLength(1);
   await press('Create');
+  await expect(page).toHaveURL('/sinks/archive');
   await press('Run test');
   await expect(page.getByText('The test passed')).toBeVisible();
 
   await press('Edit');
   await press('Remove Topics 1');
+  await expect(field('Warnings')).toContainText('no input');
   await press('Cancel');
   await press('Discard');
   await expect(dialog).toBeHidden();
@@ -206,10 +216,7 @@ test('every kind opens a form that is accessible and fits a phone', async ({ pag
       history.pushState(null, '', path);
       dispatchEvent(new PopStateEvent('popstate'));
     }, `/catalog/${kinds}`);
-    await page
-      .getByRole('region', { name: KINDS[kinds]?.label, exact: true })
-      .getByRole('button', { name: /^New / })
-      .click();
+    await press(kinds === 'artifacts' ? 'Upload firmware' : `New ${nounOf(kinds)}`);
     await expect(field('Name')).toBeFocused();
     const more = dialog.locator('details').first();
     if (await more.isVisible()) {

@@ -272,7 +272,7 @@ test('a viewer and a scoped user see only the actions that they may use', async 
   await expect(actions).toHaveCount(0);
   await page.goBack();
   await checkbox(page, 'all').check();
-  await expect(actions).toHaveText(['Import…', 'Add device', 'Edit…']);
+  await expect(actions).toHaveText(['Import…', 'Add device', 'Edit…', 'Add to group…', 'Remove from group…']);
   await button(page, 'Edit…').click();
   await expect(dialog).toContainText(/Edit gate-own.*leaves out 1 selected device/s);
   await button(dialog, 'Cancel').click();

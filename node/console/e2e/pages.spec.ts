@@ -3,6 +3,8 @@ import { expect, expectAccessible, test } from './fixtures';
 /** The pages that no other test checks with axe, each with a heading that identifies it. */
 const PAGES = {
   '/sites': 'Sites',
+  '/groups': 'Groups',
+  '/sinks': 'Sinks',
   '/configurations': 'Configurations',
   '/rollouts': 'Rollouts',
   '/provisioning/log': 'Provisioning requests',
@@ -52,4 +54,12 @@ test('an unknown path shows a page, whose search box finds part of an ID', async
   await page.getByLabel('Find a device').fill('0021');
   await page.keyboard.press('Enter');
   await expect(page.getByRole('link', { name: 'sim-0021' })).toBeVisible();
+});
+
+test('the banner gives the reason of a node that rejects the event stream', async ({ page }) => {
+  const json = { detail: 'the cluster has no quorum', instance: '1' };
+  await page.route('**/events/digest', (route) => route.fulfill({ status: 503, json }));
+  await page.goto('/account');
+  await expect(page.getByRole('main')).toContainText('The cluster has no quorum');
+  await expect(page.getByRole('main')).not.toContainText('another node');
 });

@@ -41,6 +41,10 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
     await expect(main.getByRole('status').first()).toHaveText('Count unknown');
     await expect(main).not.toContainText('No devices yet');
 
+    await open('/groups/lamps');
+    await expect(main).toContainText(/Devices\s*unknown/);
+    await expect(main).not.toContainText('No devices in this group');
+
     await open('/map');
     await expect(main).toContainText('Incomplete data');
     await expect(main).not.toContainText(/0 online|No devices in view/);
@@ -64,6 +68,7 @@ test('without quorum, no page shows an unknown number as zero', async ({ page })
     await open('/');
     await expect(unknownCells('Cluster')).toHaveCount(2);
     await expect(main).toContainText('2 of 2 shards are unavailable');
+    await expect(main).toContainText('Start the nodes that are down');
     await expect(main).not.toContainText(/No devices yet|Nothing needs attention/);
   } finally {
     await page.goto('about:blank');

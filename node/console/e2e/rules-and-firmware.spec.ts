@@ -1,9 +1,21 @@
 import { expect, expectAccessible, test } from './fixtures';
 
-test('a rule shows its result for a sample and a live message, and counts its matches', async ({ page, api }) => {
-  await api.put('rules/hot', { spec: { sql: "SELECT temp * 2 AS twice FROM 'oven/+' WHERE temp > 30" } });
+test('a rule is tested before and after it is saved, and counts its matches', async ({ page, api }) => {
+  await page.goto('/rules');
+  await page.getByRole('button', { name: 'New rule' }).click();
+  const dialog = page.getByRole('dialog');
+  await dialog.getByLabel('Name').fill('hot');
+  await dialog.getByLabel('SQL').fill("SELECT temp FROM 'oven/+'");
+  await dialog.getByLabel('Sample payload').fill('{"temp": 35}');
+  await dialog.getByLabel('Sample topic').fill('oven/c');
+  await page.keyboard.press('Enter');
+  await expect(dialog).toContainText('{"temp":35}');
+  await dialog.getByLabel('SQL').fill("SELECT temp * 2 AS twice FROM 'oven/+' WHERE temp > 30");
+  await expect(dialog).not.toContainText('{"temp":35}');
+  await dialog.getByRole('button', { name: 'Create' }).press('Enter');
+  await expect(page).toHaveURL('/rules/hot');
+
   await api.post('messages', { topic: 'oven/a', payload: '{"temp":40}', qos: 1, retain: true });
-  await page.goto('/catalog/rules/hot');
   const card = page.getByRole('region', { name: 'Test' });
   await card.getByLabel('Topic').fill('oven/b');
   await card.getByRole('button', { name: 'Run test' }).click();
@@ -16,7 +28,8 @@ test('a rule shows its result for a sample and a live message, and counts its ma
 
 test('firmware is uploaded and becomes the action of a rollout', async ({ page, api }) => {
   await page.goto('/catalog/artifacts');
-  await page.getByRole('button', { name: 'New artifact' }).click();
+  await expect(page).toHaveURL('/firmware');
+  await page.getByRole('button', { name: 'Upload firmware' }).click();
   const dialog = page.getByRole('dialog');
   await dialog.getByLabel('Name').fill('door-9');
   await dialog.getByLabel('Version').fill('9.0');

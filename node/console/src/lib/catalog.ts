@@ -3,7 +3,11 @@ import { raw, request, type Schemas } from './api';
 import { parseExact, parseVerbatim } from './json';
 
 export type Spec = Record<string, unknown>;
-export type Resource<S = Spec> = Omit<Schemas['SiteResource'], 'spec'> & { spec: S };
+export type Resource<S = Spec> = Omit<Schemas['SiteResource'], 'spec'> & {
+  spec: S;
+  /** Reasons why the resource has no effect. */
+  warnings?: string[];
+};
 
 export interface Listing<S = Spec> {
   items: Resource<S>[];
@@ -60,6 +64,11 @@ export const catalog = {
     await raw('DELETE', path(kinds, name), { query: { force: force || undefined } });
   },
 };
+
+/** A device's site or group can be a string that is not a valid resource name. */
+export function isResourceName(name: string): boolean {
+  return /^\w[\w.:@+=,-]{0,127}$/.test(name);
+}
 
 /** Display name of an author. Changes by the cluster itself have the author `$umbel`. */
 export function author(by: string): string {

@@ -21,6 +21,25 @@ export function loadFleet(): Load<Schemas['FleetSummary'] | undefined> {
   });
 }
 
+/** Counts a query's devices by state. `missing` lists the shards that are not counted. */
+export async function countStates(query: string, signal: AbortSignal): Promise<{ counts: Counts; missing: number[] }> {
+  const byState = (filter: string) =>
+    ok(api.GET('/api/v1/devices/counts', { params: { query: { by: 'state', q: allOf(query, filter) } }, signal }));
+  const [active, maintained] = await Promise.all([byState('maintenance:false'), byState('maintenance:true')]);
+
+  const of = (state: string) => active.items.find((item) => item.value === state)?.count ?? 0;
+  return {
+    counts: {
+      online: of('online'),
+      stale: of('stale'),
+      offline: of('offline'),
+      never: of('never'),
+      maintenance: maintained.count,
+    },
+    missing: [...new Set([active, maintained].flatMap((one) => one.missing_shards ?? []))],
+  };
+}
+
 export const downCount = (counts: Counts) => counts.offline + counts.stale;
 /** The number of devices that should be online. */
 export const expectedCount = (counts: Counts) => counts.online + downCount(counts);

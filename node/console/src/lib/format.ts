@@ -76,9 +76,13 @@ export function capitalize(text: string): string {
   return text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-const ACRONYMS = /\b(arn|aws|ca|gps|http|id|sasl|sni|sql|tls|url)(?=s?\b)/g;
+const ACRONYMS = /\b(arn|aws|ca|gps|http|id|mqtt|sha256|sasl|sni|sql|tls|url)(?=s?\b)/g;
 
 /** The label of an API field: `client_id` becomes "Client ID". */
 export function fieldLabel(name: string): string {
-  return capitalize(humanize(name).replace(ACRONYMS, (word) => word.toUpperCase()));
+  return capitalize(
+    humanize(name)
+      .replace(ACRONYMS, (word) => word.toUpperCase())
+      .replace(/\bqos\b/, 'QoS'),
+  );
 }

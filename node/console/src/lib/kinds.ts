@@ -2,6 +2,7 @@
 import type { Resource, Spec } from './catalog';
 import { bytes, humanize } from './format';
 import { isObject } from './json';
+import { link } from './links';
 
 export interface Kind {
   label: string;
@@ -48,6 +49,7 @@ export const KINDS: Record<string, Kind> = {
     about: 'A rule filters and reshapes messages with SQL, and republishes them or sends them to a sink.',
     columns: ['sql', 'disabled'],
     example: { sql: 'SELECT * FROM "plant/+" WHERE temp > 30', actions: [{ type: 'republish', topic: 'alarms' }] },
+    home: link.resource('rules'),
   },
   artifacts: {
     label: 'Firmware',
@@ -56,6 +58,7 @@ export const KINDS: Record<string, Kind> = {
     columns: ['version', 'device_types', 'size'],
     example: {},
     command: 'umbel ctl artifact upload door-2.1 door.bin --version 2.1',
+    home: link.resource('artifacts'),
   },
   authorizers: {
     label: 'Authorizers',
@@ -70,6 +73,7 @@ export const KINDS: Record<string, Kind> = {
     about: 'A sink forwards telemetry to Kafka, Postgres, a webhook, Lambda, SQS or another broker.',
     columns: ['type', 'streams', 'topics'],
     example: { type: 'webhook', url: 'http://localhost:9000/telemetry', streams: ['*'] },
+    home: link.resource('sinks'),
   },
   'alert-rules': {
     label: 'Alert rules',
@@ -101,6 +105,7 @@ export const KINDS: Record<string, Kind> = {
     about: 'A group is a set of devices. Add devices to it individually, or define its members with a query.',
     columns: ['query', 'parent', 'description'],
     example: { query: 'type:camera site:hq' },
+    home: link.resource('groups'),
   },
   types: {
     label: 'Types',
@@ -241,7 +246,7 @@ export function listUrl(kinds: string): string {
 /** The URL of a resource's detail page. */
 export function detailUrl(kinds: string, name: string): string {
   const hasOwn = ['sites', 'configurations', 'rollouts'].includes(kinds);
-  return `${hasOwn ? '' : '/catalog'}/${kinds}/${encodeURIComponent(name)}`;
+  return hasOwn ? `/${kinds}/${encodeURIComponent(name)}` : link.resource(kinds, name);
 }
 
 /** Formats a field of a spec as one line. */

@@ -1,6 +1,7 @@
 /** The router. All view state is stored in the URL, so that users can share it. */
 /* eslint-disable svelte/prefer-svelte-reactivity -- URLs are only parsed here, never stored */
 import { untrack } from 'svelte';
+import { canonicalPath } from './links';
 
 export { link } from './links';
 
@@ -12,6 +13,9 @@ const params = $state<Record<string, string>>({});
 const guards = new Set<() => void>();
 
 function follow(): void {
+  const path = canonicalPath(location.pathname);
+  if (path !== location.pathname) history.replaceState(null, '', path + location.search + location.hash);
+
   untrack(() => {
     const found = new URLSearchParams(location.search);
     for (const name of Object.keys(params)) if (!found.has(name)) params[name] = '';

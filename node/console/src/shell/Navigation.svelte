@@ -11,6 +11,7 @@
   {#each SECTIONS as section (section.label)}
     {const shown = $derived(section.places.filter((place) => places.includes(place)))}
     {#if shown.length > 0}
+      <p class="muted" aria-hidden="true">{section.label}</p>
       <ul aria-label={section.label}>
         {#each shown as place (place.href)}
           <li>
@@ -25,20 +26,24 @@
 </nav>
 
 <style>
-  ul {
-    padding: 8px 0;
-    list-style: none;
+  p {
+    padding: 8px 10px 1px;
+    font-size: 0.625rem;
+    font-weight: 600;
+    letter-spacing: 0.06em;
+    text-transform: uppercase;
   }
 
-  ul + ul {
-    border-top: 1px solid var(--border);
+  ul {
+    padding: 0;
+    list-style: none;
   }
 
   a {
     display: flex;
     align-items: center;
     gap: 10px;
-    min-height: 31px;
+    min-height: 27px;
     padding: 0 10px;
     border-radius: var(--radius);
     color: var(--muted);

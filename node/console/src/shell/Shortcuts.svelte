@@ -35,7 +35,7 @@
     const isTaken = event.defaultPrevented || event.ctrlKey || event.metaKey || event.altKey;
     if (!isOn.value || isTyping || isTaken || document.querySelector('dialog[open]')) return;
     const isGoing = event.timeStamp < goingUntil;
-    goingUntil = event.key === 'g' ? event.timeStamp + SECOND_KEY_MS : 0;
+    goingUntil = event.key === 'g' && !isGoing ? event.timeStamp + SECOND_KEY_MS : 0;
     const place = places.find(({ key }) => key === event.key);
     const run = isGoing ? place && (() => router.go(place.href)) : KEYS[event.key]?.[1];
     if (!run) return;

@@ -7,8 +7,8 @@ type Module = { default: Component<Props> };
 
 const PAGES = import.meta.glob<Module>('../pages/*/Page.svelte');
 
-/** A path, and the folder of its page. `:name` becomes a property of the page. */
-const ROUTES: [pattern: string, page: string][] = [
+/** A path, the folder of its page, and fixed properties. `:name` also becomes a property of the page. */
+const ROUTES: [pattern: string, page: string, fixed?: Props][] = [
   ['/', 'overview'],
   ['/alerts', 'alerts'],
   ['/alerts/:id', 'alerts'],
@@ -16,6 +16,9 @@ const ROUTES: [pattern: string, page: string][] = [
   ['/cameras', 'cameras'],
   ['/devices', 'devices'],
   ['/devices/:id', 'device'],
+  ['/groups', 'groups'],
+  ['/groups/:name', 'group'],
+  ['/groups/:name/revisions', 'resource', { kinds: 'groups' }],
   ['/sites', 'sites'],
   ['/sites/:name', 'site'],
   ['/telemetry', 'telemetry'],
@@ -26,6 +29,12 @@ const ROUTES: [pattern: string, page: string][] = [
   ['/configurations/:name', 'configuration'],
   ['/rollouts', 'rollouts'],
   ['/rollouts/:name', 'rollout'],
+  ['/firmware', 'resources', { kinds: 'artifacts' }],
+  ['/firmware/:name', 'resource', { kinds: 'artifacts' }],
+  ['/rules', 'resources', { kinds: 'rules' }],
+  ['/rules/:name', 'resource', { kinds: 'rules' }],
+  ['/sinks', 'resources', { kinds: 'sinks' }],
+  ['/sinks/:name', 'resource', { kinds: 'sinks' }],
   ['/provisioning', 'provisioning'],
   ['/provisioning/:tab', 'provisioning'],
   ['/broker', 'broker'],
@@ -48,7 +57,7 @@ export interface Match {
 
 export function match(path: string): Match | undefined {
   const given = path.split('/').filter(Boolean);
-  for (const [pattern, name] of ROUTES) {
+  for (const [pattern, name, fixed] of ROUTES) {
     const wanted = pattern.split('/').filter(Boolean);
     const fits =
       wanted.length === given.length && wanted.every((part, at) => part.startsWith(':') || part === given[at]);
@@ -58,7 +67,7 @@ export function match(path: string): Match | undefined {
       const named = wanted.flatMap((part, at) =>
         part.startsWith(':') ? [[part.slice(1), decodeURIComponent(given[at] ?? '')] as const] : [],
       );
-      return { page, props: Object.fromEntries(named) };
+      return { page, props: { ...fixed, ...Object.fromEntries(named) } };
     } catch {
       // Invalid percent-encoding.
       return undefined;
@@ -88,7 +97,15 @@ export const SECTIONS: { label: string; places: NavItem[] }[] = [
       { label: 'Overview', href: '/', icon: 'overview', key: 'o', areas: ['devices', 'cluster'] },
       { label: 'Alerts', href: '/alerts', icon: 'alert', key: 'a', areas: ['alerts', 'alert-rules'] },
       { label: 'Map', href: '/map', icon: 'map', key: 'm', areas: ['devices'] },
+      { label: 'Telemetry', href: '/telemetry', icon: 'chart', key: 't', areas: ['devices'] },
+      { label: 'Events', href: '/events', icon: 'user', key: 'e', areas: ['events'] },
+    ],
+  },
+  {
+    label: 'Manage',
+    places: [
       { label: 'Devices', href: '/devices', icon: 'device', key: 'd', areas: ['devices'] },
+      { label: 'Groups', href: '/groups', icon: 'group', key: 'g', areas: ['groups', 'devices'] },
       { label: 'Sites', href: '/sites', icon: 'site', key: 's', areas: ['devices'] },
       {
         label: 'Cameras',
@@ -98,17 +115,25 @@ export const SECTIONS: { label: string; places: NavItem[] }[] = [
         areas: ['devices', 'events'],
         family: 'hive-cam',
       },
-      { label: 'Telemetry', href: '/telemetry', icon: 'chart', key: 't', areas: ['devices'] },
-      { label: 'Events', href: '/events', icon: 'user', key: 'e', areas: ['events'] },
       { label: 'Controllers', href: '/controllers', icon: 'door', key: 'w', areas: ['devices'], family: 'f2' },
+      { label: 'Provisioning', href: '/provisioning', icon: 'key', key: 'p', areas: ['certificates', 'templates'] },
     ],
   },
   {
-    label: 'Manage',
+    label: 'Update',
     places: [
       { label: 'Configurations', href: '/configurations', icon: 'configuration', key: 'c', areas: ['configurations'] },
+      { label: 'Firmware', href: '/firmware', icon: 'firmware', key: 'f', areas: ['artifacts'] },
       { label: 'Rollouts', href: '/rollouts', icon: 'rollout', key: 'r', areas: ['rollouts'] },
-      { label: 'Provisioning', href: '/provisioning', icon: 'key', key: 'p', areas: ['certificates', 'templates'] },
+    ],
+  },
+  {
+    label: 'Integrate',
+    places: [
+      { label: 'Rules', href: '/rules', icon: 'rule', key: 'q', areas: ['rules'] },
+      { label: 'Sinks', href: '/sinks', icon: 'sink', key: 'x', areas: ['sinks'] },
+      { label: 'Live tools', href: '/tools', icon: 'terminal', key: 'l', areas: ['clients'], verb: 'write' },
+      { label: 'API reference', href: '/reference', icon: 'code', key: 'i', areas: [] },
     ],
   },
   {
@@ -116,16 +141,14 @@ export const SECTIONS: { label: string; places: NavItem[] }[] = [
     places: [
       { label: 'Broker', href: '/broker', icon: 'broker', key: 'b', areas: ['clients', 'cluster'] },
       { label: 'Cluster', href: '/cluster', icon: 'cluster', key: 'n', areas: ['cluster'] },
-      { label: 'Live tools', href: '/tools', icon: 'terminal', key: 'l', areas: ['clients'], verb: 'write' },
       {
         label: 'Catalog',
         href: '/catalog',
         icon: 'catalog',
         key: 'k',
-        areas: ['streams', 'groups', 'sites', 'policies'],
+        areas: ['streams', 'profiles', 'authorizers', 'types', 'commands', 'policies', 'settings'],
       },
       { label: 'Admin', href: '/admin', icon: 'shield', key: 'u', areas: ['users', 'roles', 'tokens', 'audit'] },
-      { label: 'API reference', href: '/reference', icon: 'code', key: 'i', areas: [] },
     ],
   },
 ];

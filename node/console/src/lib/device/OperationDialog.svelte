@@ -4,28 +4,31 @@
   import { count, plural } from '../format';
   import { toast } from '../toast.svelte';
   import { confirmation } from '../dry-run';
-  import { Dialog } from '../ui';
+  import { Dialog, Field } from '../ui';
   import { Batch } from './batch.svelte';
   import BatchReport from './BatchReport.svelte';
   import EditFields from './EditFields.svelte';
   import { EDITS, toPatch, type EditInput } from './edits';
   import { EDIT, type Operation } from './operations';
   import type { DevicePermissions } from './permissions';
+  import ValueInput from './ValueInput.svelte';
 
   interface Props {
     operation: Operation;
     ids: string[];
     permissions: DevicePermissions;
+    /** The initial text of the group input. */
+    group?: string;
     /** Receives the devices that need no retry. */
     ondone: (finished: string[]) => void;
     onclose: () => void;
   }
 
-  let { operation, ids, permissions, ondone, onclose }: Props = $props();
+  let { operation, ids, permissions, group: initialGroup = '', ondone, onclose }: Props = $props();
 
   const NAMED_MAX = 10;
   // What the user confirms must not change while the dialog is open.
-  const { label, done, effect, isIrreversible, run, permission, options = [] } = untrack(() => operation);
+  const { label, done, effect, isIrreversible, needsGroup, run, permission, options = [] } = untrack(() => operation);
   const targets = untrack(() => permissions.devices(...permission));
   const forbidden = untrack(() => ids.length - targets.length);
   const offered = options.filter((option) => {
@@ -38,11 +41,12 @@
 
   let checked = $state<string[]>([]);
   let edit = $state<EditInput>({ key: 'tag', values: [] });
+  let group = $state(untrack(() => initialGroup));
   let batch = $state.raw<Batch>();
   const patch = $derived(toPatch(EDITS, edit));
 
   async function submit() {
-    const input = { options: checked, patch };
+    const input = { options: checked, patch, group: group.trim() };
     if (only) {
       toast((await run(only, input)) ?? `${done} ${only}`);
       return ondone(targets);
@@ -57,10 +61,10 @@
 </script>
 
 <Dialog
-  title="{label} {subject}"
+  title="{label}{needsGroup ? ':' : ''} {subject}"
   submit={batch ? undefined : operation === EDIT ? 'Apply' : label}
   danger={isIrreversible}
-  disabled={operation === EDIT && !patch}
+  disabled={(operation === EDIT && !patch) || (needsGroup && !group.trim())}
   confirm={batch ? undefined : confirm}
   changed={batch?.isRunning}
   discard={batch && 'Stop and discard the report? Completed changes are kept.'}
@@ -71,6 +75,7 @@
     <BatchReport {batch} {done} />
   {:else}
     {#if operation === EDIT}<EditFields edits={EDITS} bind:input={edit} />{/if}
+    {#if needsGroup}<Field label="Group"><ValueInput field="groups" bind:value={group} /></Field>{/if}
     <p>{effect}</p>
     {#if offered.length > 0}
       <div>

@@ -1,5 +1,5 @@
 /** The operations that a device's page and a selection of devices have in common. */
-import { api, ok, optional, raw, type Schemas } from '../api';
+import { api, ApiError, ok, optional, raw, type Schemas } from '../api';
 import { session } from '../session.svelte';
 import type { Permission } from './permissions';
 import { patchDevice } from './registry';
@@ -13,10 +13,12 @@ export interface Operation {
   isAllowed?: () => boolean;
   effect: string;
   isIrreversible?: boolean;
+  /** Whether the dialog asks for the name of a group. */
+  needsGroup?: boolean;
   /** Checkboxes, each with its own permission. */
   options?: { name: string; label: string; permission: Permission; isAllowed?: () => boolean }[];
   /** Resolves to a reason if there was nothing to do. */
-  run: (id: string, input: { options: string[]; patch?: object }) => Promise<string | undefined>;
+  run: (id: string, input: { options: string[]; patch?: object; group: string }) => Promise<string | undefined>;
 }
 
 const readDevice = (id: string) => ok(api.GET('/api/v1/devices/{id}', { params: { path: { id } } }));
@@ -36,6 +38,51 @@ export const EDIT: Operation = {
   permission: ['devices', 'write'],
   effect: 'All other fields keep their values.',
   run: (id, { patch = {} }) => patchDevice(id, patch),
+};
+
+const ATTEMPTS_MAX = 3;
+
+/** A patch replaces the whole list, so the write is conditional. Resolves to `false` if nothing had to change. */
+async function changeGroups(id: string, change: (groups: string[]) => string[]): Promise<boolean> {
+  for (let attempt = 1; ; attempt++) {
+    const device = await readDevice(id);
+    const groups = change(device.groups);
+    if (groups.length === device.groups.length) return false;
+
+    try {
+      await patchDevice(id, { groups }, device.revision);
+      return true;
+    } catch (error) {
+      if (attempt === ATTEMPTS_MAX || !(error instanceof ApiError) || error.status !== 412) throw error;
+    }
+  }
+}
+
+const JOIN_GROUP: Operation = {
+  label: 'Add to group',
+  done: 'Added',
+  permission: ['devices', 'write'],
+  effect: 'A new name creates a group. The devices get the policies of the group, and stay in their other groups.',
+  needsGroup: true,
+  async run(id, { group }) {
+    const isChanged = await changeGroups(id, (groups) => [...new Set([...groups, group])]);
+    return isChanged ? undefined : `The device is already in ${group}.`;
+  },
+};
+
+export const LEAVE_GROUP: Operation = {
+  label: 'Remove from group',
+  done: 'Removed',
+  permission: ['devices', 'write'],
+  effect: 'The devices lose the policies of the group, and stay in their other groups.',
+  needsGroup: true,
+  async run(id, { group }) {
+    const isChanged = await changeGroups(id, (groups) =>
+      // A group's page also lists the devices that spell its name in another case.
+      groups.filter((name) => (groups.includes(group) ? name !== group : name.toLowerCase() !== group.toLowerCase())),
+    );
+    return isChanged ? undefined : `The device was not added to ${group}.`;
+  },
 };
 
 export const DISCONNECT: Operation = {
@@ -121,4 +168,4 @@ export const DELETE: Operation = {
   },
 };
 
-export const OPERATIONS = [EDIT, DISCONNECT, BLOCK, UNBLOCK, ERASE, DELETE];
+export const OPERATIONS = [EDIT, JOIN_GROUP, LEAVE_GROUP, DISCONNECT, BLOCK, UNBLOCK, ERASE, DELETE];

@@ -7,7 +7,8 @@
   import Description from '../parts/Description.svelte';
   import { Loaded, Status } from '../ui';
 
-  let { spec }: { spec: Spec | undefined } = $props();
+  /** The preview does not repeat `warnings`, which the caller shows. */
+  let { spec, warnings }: { spec: Spec | undefined; warnings?: string[] } = $props();
 
   const SHOWN_MAX = 5;
   const preview = load(
@@ -31,7 +32,7 @@
           {#if spec?.disabled}The rule is disabled.{:else if spec?.for}The preview ignores the duration of {spec.for}.{/if}
         </p>
         {#if found.incomplete}<p class="notice warn">Incomplete data: {found.incomplete}</p>{/if}
-        {#if found.metric_devices === 0}
+        {#if found.metric_devices === 0 && !warnings?.some((text) => text.includes(String(spec?.metric)))}
           <p class="notice warn">
             No selected device reports the metric <code>{spec?.metric}</code>. Check its spelling.
           </p>

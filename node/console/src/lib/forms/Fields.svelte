@@ -4,7 +4,17 @@
   import type { Spec } from '../catalog';
   import { getForm } from './context';
   import Property from './Property.svelte';
-  import { appliesTo, childPointer, fieldsOf, hintOf, onlyOfType, type FormField, type Schema } from './schema';
+  import {
+    appliesTo,
+    childPointer,
+    fieldsOf,
+    hintOf,
+    onlyOfType,
+    withoutFiller,
+    type FormField,
+    type Schema,
+  } from './schema';
+  import WebhookUrl from './WebhookUrl.svelte';
 
   interface Props {
     schema: Schema;
@@ -17,7 +27,14 @@
 
   const form = getForm();
   const initial = untrack(() => value);
-  const fields = $derived(fieldsOf(schema, value));
+  const applicable = $derived(fieldsOf(schema, value));
+  // A webhook has one URL, in either of two fields. If both have a value, the user needs both inputs to fix that.
+  const secretUrl = $derived(
+    value.type === 'webhook' && !(value.url && value.webhook_url)
+      ? applicable.find(({ name }) => name === 'webhook_url')
+      : undefined,
+  );
+  const fields = $derived(applicable.filter((field) => field !== secretUrl));
   const isShown = (field: FormField) => field.isMain || Object.hasOwn(initial, field.name);
   const more = $derived(fields.filter((field) => !isShown(field)));
   /** The values of the types that were selected earlier, in case the user switches back. */
@@ -36,7 +53,10 @@
   }
 
   function change(name: string, next: unknown) {
-    const changed = name === 'type' ? withType(next) : { ...value, [name]: next };
+    replace(name === 'type' ? withType(next) : { ...value, [name]: next });
+  }
+
+  function replace(changed: Spec) {
     onchange(Object.fromEntries(Object.entries(changed).filter(([, one]) => one !== undefined)));
   }
 </script>
@@ -44,13 +64,17 @@
 {#snippet list(shown: FormField[])}
   <div class="columns">
     {#each shown as field (field.name)}
-      <Property
-        {field}
-        pointer={childPointer(pointer, field.name)}
-        hint={hintOf(field.schema, value.type)}
-        value={value[field.name]}
-        onchange={(next) => change(field.name, next)}
-      />
+      {#if secretUrl && field.name === 'url'}
+        <WebhookUrl plain={field} secret={secretUrl} {pointer} {value} onchange={replace} />
+      {:else}
+        <Property
+          {field}
+          pointer={childPointer(pointer, field.name)}
+          hint={withoutFiller(hintOf(field.schema, value.type), field)}
+          value={value[field.name]}
+          onchange={(next) => change(field.name, next)}
+        />
+      {/if}
     {/each}
   </div>
 {/snippet}

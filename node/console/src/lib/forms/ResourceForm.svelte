@@ -23,6 +23,7 @@
   import { capitalize } from '../format';
   import { impactOf, type Impact } from '../impact';
   import { kindOf, nounOf, detailUrl } from '../kinds';
+  import Warnings from '../parts/Warnings.svelte';
   import { router } from '../router.svelte';
   import { session } from '../session.svelte';
   import { toast } from '../toast.svelte';
@@ -34,6 +35,8 @@
   import Fields from './Fields.svelte';
   import FormOrYaml from './FormOrYaml.svelte';
   import Review from './Review.svelte';
+  import RuleTest from './RuleTest.svelte';
+  import SinkTest from './SinkTest.svelte';
   import { initialSpec, type Schema } from './schema';
   import { suggestions } from './sources';
 
@@ -50,7 +53,7 @@
   let ignored = $state.raw<string[]>([]);
   let yamlError = $state.raw<Error>();
   /** The last dry run. It stays until the next one ends, so that the form does not jump. */
-  let checked = $state.raw<{ spec: Spec; error?: Error }>();
+  let checked = $state.raw<{ spec: Spec; error?: Error; warnings?: string[] }>();
   let review = $state.raw<{
     before?: Resource;
     spec: Spec;
@@ -90,8 +93,11 @@
     const tried = { name, spec };
     const running = new AbortController();
     const timer = setTimeout(async () => {
-      const error = await write(tried.spec, { dryRun: true, signal: running.signal }).then(() => undefined, asError);
-      if (!running.signal.aborted) checked = { spec: tried.spec, error };
+      const result = await write(tried.spec, { dryRun: true, signal: running.signal }).then(
+        ({ warnings }) => ({ warnings }),
+        (thrown) => ({ error: asError(thrown) }),
+      );
+      if (!running.signal.aborted) checked = { spec: tried.spec, ...result };
     }, DEBOUNCE_MS);
     return () => {
       clearTimeout(timer);
@@ -99,6 +105,9 @@
     };
   });
   const validSpec = $derived(checked?.error || yamlError ? undefined : checked?.spec);
+  const hasTrial = $derived(
+    kinds === 'rules' || kinds === 'sinks' || (kinds === 'alert-rules' && session.scope(kinds, 'write') === '*'),
+  );
 
   function read(documents: unknown[]) {
     const found = selectResource(documents, kind.singular, name);
@@ -123,7 +132,7 @@
       const after = await write(written, { dryRun: true });
       const impact = impactOf(kinds, after.name, before?.spec, after.spec);
       const isLiveRollout = kinds === 'rollouts' && !after.spec.draft;
-      checked = { spec: written };
+      checked = { spec: written, warnings: after.warnings };
       if (before || impact || isLiveRollout) review = { before, spec: written, after, impact, isLiveRollout };
       else await save(written);
     } catch (thrown) {
@@ -133,8 +142,15 @@
   }
 </script>
 
+{#snippet trial()}
+  {#if kinds === 'rules'}<RuleTest {spec} disabled={Boolean(yamlError)} />
+  {:else if kinds === 'sinks'}<SinkTest name={resource?.name} {spec} disabled={Boolean(yamlError)} />
+  {:else}<Card title="Preview"><AlertPreview spec={validSpec} warnings={checked?.warnings} /></Card>{/if}
+{/snippet}
+
 <Dialog
   wide
+  aside={hasTrial ? trial : undefined}
   title={resource ? `Edit ${nounOf(kinds)} ${name}` : `New ${nounOf(kinds)}`}
   submit={resource ? 'Review…' : 'Create'}
   disabled={Boolean(yamlError) || (resource && !isEdited)}
@@ -162,10 +178,12 @@
       overwrite.
     </p>
   {/if}
-  {#if kinds === 'alert-rules' && session.scope(kinds, 'write') === '*'}
-    <Card title="Preview"><AlertPreview spec={validSpec} /></Card>
-  {/if}
-  {#if wasSubmitted && !yamlError}<Problem {error} />{/if}
+  {#snippet notices()}
+    {#if !yamlError}
+      <Warnings warnings={checked?.warnings} />
+      {#if wasSubmitted}<Problem {error} />{/if}
+    {/if}
+  {/snippet}
 </Dialog>
 
 {#if review}

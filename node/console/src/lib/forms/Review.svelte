@@ -4,6 +4,7 @@
   import type { Impact } from '../impact';
   import { load } from '../load.svelte';
   import AffectedDevices from '../parts/AffectedDevices.svelte';
+  import Warnings from '../parts/Warnings.svelte';
   import { confirmation, countDevices } from '../dry-run';
   import { Dialog, Diff } from '../ui';
   import { STORED_SECRET } from './schema';
@@ -45,6 +46,9 @@
   {onclose}
 >
   <Diff before={before?.spec} after={Object.fromEntries(shown)} />
-  {#if impact}<p>{impact.effect}</p>{/if}
-  {#if impact || isLiveRollout}<AffectedDevices {trial} atMost={!isLiveRollout} />{/if}
+  {#snippet notices()}
+    {#if impact}<p>{impact.effect}</p>{/if}
+    {#if impact || isLiveRollout}<AffectedDevices {trial} atMost={!isLiveRollout} />{/if}
+    <Warnings warnings={after.warnings} />
+  {/snippet}
 </Dialog>

@@ -2,7 +2,7 @@ import { readFileSync, readdirSync } from 'node:fs';
 import { expect, test } from 'vitest';
 import { impactOf } from '../impact';
 import { selectResource } from './documents';
-import { fieldsOf, hintOf, initialSpec, inline, onlyOfType, widgetOf, type Schema } from './schema';
+import { fieldsOf, hintOf, initialSpec, inline, onlyOfType, widgetOf, withoutFiller, type Schema } from './schema';
 import { infer } from './values';
 import { parseYaml, toYaml } from './yaml';
 
@@ -90,4 +90,14 @@ test('a form reads the default from x-default', () => {
 test('a document gets the key/value editor, unless it is a string', () => {
   const widgets = [undefined, {}, 'name'].map((value) => widgetOf({ 'x-format': 'map' }, value));
   expect(widgets).toEqual(['map', 'map', 'free']);
+});
+
+test.each([
+  ['Metric', 'The metric name.', ''],
+  ['Description', 'A free-text description.', ''],
+  ['Type', '`hook` or `chat`.', ''],
+  ['Password', 'The password. Stored encrypted and shown as `set`.', 'Stored encrypted.'],
+  ['Size', 'The size in bytes.', 'The size in bytes.'],
+])('the hint of %s keeps only what its label and choices do not show', (label, hint, shown) => {
+  expect(withoutFiller(hint, { label, schema: { enum: ['hook', 'chat'] } })).toBe(shown);
 });

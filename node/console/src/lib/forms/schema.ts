@@ -127,6 +127,17 @@ export function hintOf({ description = '' }: Schema, type: unknown): string {
   return own.length > 0 ? own.map(([, , rest = '']) => capitalize(rest)).join('') : text;
 }
 
+/** Words that add nothing to a label: grammar, and the subjects of the forms. */
+const FILLER_WORDS = 'a an the of or is whether name user free text alerts channel destination rule site'.split(' ');
+const wordsOf = (text: string) => text.toLowerCase().match(/[a-z\d]+|\*/g) ?? [];
+
+/** Removes the sentences of a hint that only repeat the field's label or choices. The API reference needs them. */
+export function withoutFiller(hint: string, { label, schema }: Pick<FormField, 'label' | 'schema'>): string {
+  const known = new Set([...FILLER_WORDS, ...[label, ...(choicesOf(schema) ?? [])].map(String).flatMap(wordsOf)]);
+  const sentences = hint.replace(` and shown as \`${STORED_SECRET}\``, '').split(/(?<=\.) /);
+  return sentences.filter((sentence) => wordsOf(sentence).some((word) => !known.has(word))).join(' ');
+}
+
 /** Removes the fields of other types. A stored secret becomes `null`, because the node keeps an omitted one. */
 export function onlyOfType(object: Schema, value: Spec, stored: Spec): Spec {
   const entries = Object.entries(value).filter(([name]) => appliesTo(object.properties?.[name] ?? {}, value.type));

@@ -28,6 +28,7 @@
     rollouts: 'This also deletes the rollout’s executions, so you can no longer roll it back. Devices keep the change.',
     configurations: 'Devices keep the last configuration that they received.',
     authorities: 'Nodes stop trusting certificates from this CA, unless their own configuration file lists the CA.',
+    groups: 'Devices that were added individually stay in the group until you remove them.',
     sinks: 'The sink’s queued messages are discarded.',
   };
   let isOpen = $state(false);

@@ -5,7 +5,7 @@
   import ResourceDialog from './ResourceDialog.svelte';
   import UploadArtifact from './UploadArtifact.svelte';
 
-  let { kinds }: { kinds: string } = $props();
+  let { kinds, primary }: { kinds: string; primary?: boolean } = $props();
   let isOpen = $state(false);
 </script>
 
@@ -13,7 +13,9 @@
   <!-- Only that page shows the secret of a new token. -->
   <Button small href={listUrl(kinds)}>Manage tokens</Button>
 {:else if session.may(kinds, 'write')}
-  <Button small icon="plus" onclick={() => (isOpen = true)}>New {nounOf(kinds)}</Button>
+  <Button small={!primary} variant={primary ? 'primary' : 'plain'} icon="plus" onclick={() => (isOpen = true)}>
+    {kinds === 'artifacts' ? 'Upload firmware' : `New ${nounOf(kinds)}`}
+  </Button>
 {/if}
 {#if isOpen && kinds === 'artifacts'}<UploadArtifact onclose={() => (isOpen = false)} />
 {:else if isOpen}<ResourceDialog {kinds} onclose={() => (isOpen = false)} />{/if}

@@ -10,15 +10,17 @@
   import NewButton from './NewButton.svelte';
   import Pager from './Pager.svelte';
 
-  let { kinds }: { kinds: string } = $props();
+  /** `bare` omits the title and the button, for a page that has its own. */
+  let { kinds, bare }: { kinds: string; bare?: boolean } = $props();
 
   const kind = $derived(kindOf(kinds));
   const canRollOut = $derived(kinds === 'artifacts' && session.may('rollouts', 'write'));
   const listing = load((signal) => catalog.page(kinds, router.param('cursor'), signal), { on: ['catalog'] });
 </script>
 
-<Card flush title={kind.label}>
-  {#snippet actions()}<NewButton {kinds} />{/snippet}
+{#snippet actions()}<NewButton {kinds} />{/snippet}
+
+<Card flush {...bare ? {} : { title: kind.label, actions }}>
   <Loaded of={listing}>
     {#snippet children({ items, next, configured = [] })}
       {const columns = $derived(kind.columns.filter((member) => items.some((one) => formatCell(one, member))))}

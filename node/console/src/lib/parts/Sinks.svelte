@@ -9,14 +9,18 @@
   import { Card, Empty, Loaded, Status } from '../ui';
   import NewButton from './NewButton.svelte';
 
+  /** `bare` omits the title and the button, for a page that has its own. */
+  let { bare }: { bare?: boolean } = $props();
+
   const sinks = load((signal) => ok(api.GET('/api/v1/sinks', { params: { query: { limit: 1000 } }, signal })), {
     on: ['catalog'],
     every: 5,
   });
 </script>
 
-<Card flush title="Sinks">
-  {#snippet actions()}<NewButton kinds="sinks" />{/snippet}
+{#snippet actions()}<NewButton kinds="sinks" />{/snippet}
+
+<Card flush {...bare ? {} : { title: 'Sinks', actions }}>
   <Loaded of={sinks}>
     {#snippet children({ items })}
       {#if items.length === 0}

@@ -24,14 +24,32 @@
     onsubmit?: () => unknown;
     onclose: () => void;
     children: Snippet;
+    /** A preview or test, which stays in view beside the fields. */
+    aside?: Snippet;
+    /** Messages that stay in view above the buttons. */
+    notices?: Snippet;
   }
 
-  let { title, submit, danger, disabled, wide, confirm, changed, discard, onsubmit, onclose, children }: Props =
-    $props();
+  let {
+    title,
+    submit,
+    danger,
+    disabled,
+    wide,
+    confirm,
+    changed,
+    discard,
+    onsubmit,
+    onclose,
+    children,
+    aside,
+    notices,
+  }: Props = $props();
   const id = $props.id();
   let typed = $state('');
   let hasInput = $state(false);
   let isAsking = $state(false);
+  let footerHeight = $state(0);
   let lastFocused: Element | null = null;
   const isChanged = $derived(changed ?? (hasInput && submit !== undefined));
   const isReady = $derived(!disabled && (confirm === undefined || typed.trim() === confirm));
@@ -81,32 +99,52 @@
 
 <svelte:window onbeforeunload={(event) => isChanged && event.preventDefault()} />
 
-<dialog {@attach open} class={{ wide }} aria-labelledby={id} oncancel={cancel} onclose={reopen}>
+<dialog
+  {@attach open}
+  class={{ wide, split: aside }}
+  style:--footer="{footerHeight}px"
+  aria-labelledby={id}
+  oncancel={cancel}
+  onclose={reopen}
+>
   <form class="stack" onsubmit={send} oninput={() => ([hasInput, isAsking] = [true, false])}>
     <h2 {id}>{title}</h2>
-    {@render children()}
-    {#if confirm !== undefined}
-      <Field label="Type {confirm} to confirm">
-        <input bind:value={typed} oninput={(event) => event.stopPropagation()} autocomplete="off" spellcheck="false" />
-      </Field>
-    {/if}
-    <Problem error={work.error} />
-    {#if isAsking}
-      <div class="notice warn row question" role="alert" {@attach (row) => row.querySelector('button')?.focus()}>
-        <p>{discard ?? 'Discard your changes?'}</p>
-        <div class="row">
-          <Button onclick={stay}>Keep editing</Button>
-          <Button variant="danger" onclick={onclose}>Discard</Button>
-        </div>
+    {#if aside}
+      <div class="panes">
+        <div class="stack">{@render children()}</div>
+        <div class="aside">{@render aside()}</div>
       </div>
-    {/if}
-    <div class="row buttons" hidden={isAsking}>
-      <Button onclick={leave}>{submit ? 'Cancel' : 'Close'}</Button>
-      {#if submit}
-        <Button type="submit" variant={danger ? 'danger' : 'primary'} pending={work.pending} disabled={!isReady}>
-          {submit}
-        </Button>
+    {:else}{@render children()}{/if}
+    <div class="stack footer" bind:offsetHeight={footerHeight}>
+      {@render notices?.()}
+      {#if confirm !== undefined}
+        <Field label="Type {confirm} to confirm">
+          <input
+            bind:value={typed}
+            oninput={(event) => event.stopPropagation()}
+            autocomplete="off"
+            spellcheck="false"
+          />
+        </Field>
       {/if}
+      <Problem error={work.error} />
+      {#if isAsking}
+        <div class="notice warn row question" role="alert" {@attach (row) => row.querySelector('button')?.focus()}>
+          <p>{discard ?? 'Discard your changes?'}</p>
+          <div class="row">
+            <Button onclick={stay}>Keep editing</Button>
+            <Button variant="danger" onclick={onclose}>Discard</Button>
+          </div>
+        </div>
+      {/if}
+      <div class="row buttons" hidden={isAsking}>
+        <Button onclick={leave}>{submit ? 'Cancel' : 'Close'}</Button>
+        {#if submit}
+          <Button type="submit" variant={danger ? 'danger' : 'primary'} pending={work.pending} disabled={!isReady}>
+            {submit}
+          </Button>
+        {/if}
+      </div>
     </div>
   </form>
 </dialog>
@@ -117,7 +155,8 @@
     max-width: none;
     margin-top: min(12vh, 80px);
     max-height: calc(100dvh - min(12vh, 80px) - 16px);
-    padding: 20px;
+    padding: 20px 20px 0;
+    scroll-padding-bottom: var(--footer);
     border: 1px solid var(--border);
     border-radius: 10px;
     background: var(--surface);
@@ -130,6 +169,40 @@
 
   .wide {
     width: min(720px, 100vw - 20px);
+  }
+
+  .panes {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    align-items: start;
+    gap: 20px;
+  }
+
+  @media (min-width: 761px) {
+    .split {
+      width: min(1080px, 100vw - 20px);
+    }
+
+    .panes {
+      grid-template-columns: minmax(0, 1fr) 340px;
+    }
+
+    .aside {
+      position: sticky;
+      top: 0;
+    }
+  }
+
+  .footer {
+    position: sticky;
+    z-index: 2;
+    bottom: 0;
+    max-height: 50dvh;
+    margin: 0 -20px;
+    padding: 12px 20px;
+    overflow-y: auto;
+    border-top: 1px solid var(--border);
+    background: var(--surface);
   }
 
   dialog::backdrop {
@@ -146,11 +219,6 @@
 
   .buttons[hidden] {
     display: none;
-  }
-
-  .question {
-    position: sticky;
-    bottom: 0;
   }
 
   .question p {

@@ -1,10 +1,6 @@
 <script lang="ts">
   import { KINDS } from '$lib/kinds';
-  import FirmwareVersions from '$lib/parts/FirmwareVersions.svelte';
-  import MissingFirmware from '$lib/parts/MissingFirmware.svelte';
-  import RuleCounters from '$lib/parts/RuleCounters.svelte';
   import ResourceTable from '$lib/parts/ResourceTable.svelte';
-  import Sinks from '$lib/parts/Sinks.svelte';
   import TabbedPage from '$lib/parts/TabbedPage.svelte';
   import { session } from '$lib/session.svelte';
   import BuiltInPolicies from './BuiltInPolicies.svelte';
@@ -22,12 +18,8 @@
 
 <TabbedPage title="Catalog" base="/catalog" {parts} asked={kinds}>
   {#snippet children(part)}
-    {#if part === 'artifacts'}<MissingFirmware />{/if}
     <!-- Stream counters cover all devices, so a role with a device scope cannot read them. -->
-    {#if part === 'streams' && session.scope('streams') === '*'}<Streams />{:else if part === 'sinks'}<Sinks
-      />{:else}<ResourceTable kinds={part} />{/if}
-    {#if part === 'rules' && session.scope('rules') === '*'}<RuleCounters />{/if}
-    {#if part === 'artifacts' && session.may('devices')}<FirmwareVersions />{/if}
+    {#if part === 'streams' && session.scope('streams') === '*'}<Streams />{:else}<ResourceTable kinds={part} />{/if}
     {#if part === 'policies'}<BuiltInPolicies />{/if}
   {/snippet}
 </TabbedPage>

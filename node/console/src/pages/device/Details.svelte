@@ -45,7 +45,7 @@
     {#if device.groups.length > 0}
       <dt>Groups</dt>
       <dd class="row">
-        {#each device.groups as group (group)}<a class="chip" href={link.devices(term('group', group))}>
+        {#each device.groups as group (group)}<a class="chip" href={link.resource('groups', group)}>
             {group}
           </a>{/each}
       </dd>

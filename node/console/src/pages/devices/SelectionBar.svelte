@@ -1,13 +1,14 @@
 <!-- @component The number of selected devices, and the operations that the user may apply to them. -->
 <script lang="ts">
   import OperationDialog from '$lib/device/OperationDialog.svelte';
-  import { OPERATIONS, type Operation } from '$lib/device/operations';
+  import { LEAVE_GROUP, OPERATIONS, type Operation } from '$lib/device/operations';
   import { devicePermissions } from '$lib/device/permissions';
   import { count } from '$lib/format';
   import { Button, Problem } from '$lib/ui';
   import type { Selection } from './selection.svelte';
 
-  let { selection, onchange }: { selection: Selection; onchange: () => void } = $props();
+  /** `group` is the static group whose page shows the selection. */
+  let { selection, group, onchange }: { selection: Selection; group?: string; onchange: () => void } = $props();
 
   const ids = $derived([...selection.ids]);
   const permissions = devicePermissions(() => ids);
@@ -33,7 +34,14 @@
   </section>
 {/if}
 {#if chosen}
-  <OperationDialog operation={chosen} {ids} {permissions} {ondone} onclose={() => (chosen = undefined)} />
+  <OperationDialog
+    operation={chosen}
+    group={chosen === LEAVE_GROUP ? group : undefined}
+    {ids}
+    {permissions}
+    {ondone}
+    onclose={() => (chosen = undefined)}
+  />
 {/if}
 
 <style>

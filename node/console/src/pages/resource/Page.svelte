@@ -3,19 +3,21 @@
   import { author, catalog, type Spec } from '$lib/catalog';
   import { differences } from '$lib/diff';
   import AlertPreview from '$lib/forms/AlertPreview.svelte';
+  import RuleTest from '$lib/forms/RuleTest.svelte';
+  import SinkTest from '$lib/forms/SinkTest.svelte';
   import YamlView from '$lib/forms/YamlView.svelte';
   import { listUrl, isKind, kindOf, detailUrl } from '$lib/kinds';
   import { load } from '$lib/load.svelte';
   import DeleteResource from '$lib/parts/DeleteResource.svelte';
   import ResourceDialog from '$lib/parts/ResourceDialog.svelte';
-  import { router } from '$lib/router.svelte';
+  import { link, router } from '$lib/router.svelte';
   import FirmwareVersions from '$lib/parts/FirmwareVersions.svelte';
   import MissingFirmware from '$lib/parts/MissingFirmware.svelte';
   import RuleCounters from '$lib/parts/RuleCounters.svelte';
+  import Warnings from '$lib/parts/Warnings.svelte';
   import { session } from '$lib/session.svelte';
   import { Button, Card, Diff, Loaded, Page, Time } from '$lib/ui';
   import RuleState from './RuleState.svelte';
-  import RuleTest from './RuleTest.svelte';
   import SinkState from './SinkState.svelte';
   import ResourceTest from './ResourceTest.svelte';
 
@@ -50,7 +52,9 @@
 <Page title={name} crumbs={isKind(kinds) ? [[kindOf(kinds).label, listUrl(kinds)]] : []}>
   {#snippet actions()}
     {#if found.value}
-      {#if !detailUrl(kinds, name).startsWith('/catalog')}<Button href={detailUrl(kinds, name)}>
+      {#if kinds === 'groups' || detailUrl(kinds, name) !== link.resource(kinds, name)}<Button
+          href={detailUrl(kinds, name)}
+        >
           Open details
         </Button>{/if}
       {#if found.value.resource.revision}<DeleteResource
@@ -69,13 +73,14 @@
           On node {resource.hidden_by.node}, a definition with the same name in {resource.hidden_by.file} overrides this resource.
         </p>
       {/if}
+      <Warnings warnings={resource.warnings} />
       <div class="grid">
         <Card title="Spec"><YamlView value={resource.spec} /></Card>
         <div class="stack">
           {#if kinds === 'alert-rules'}
             {#if session.may('alerts')}<RuleState {name} />{/if}
             {#if session.scope(kinds, 'write') === '*'}<Card title="Current matches">
-                <AlertPreview spec={resource.spec} />
+                <AlertPreview spec={resource.spec} warnings={resource.warnings} />
               </Card>{/if}
           {/if}
           {#if kinds === 'rules'}
@@ -87,8 +92,10 @@
               artifact={name}
               spec={resource.spec}
             />{/if}
-          {#if kinds === 'sinks'}<SinkState {name} />{/if}
-          {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || ((kinds === 'channels' || kinds === 'sinks') && mayWrite)}<ResourceTest
+          {#if kinds === 'sinks'}<SinkState {name} />{#if mayWrite}{#key resource.revision}<SinkTest
+                  {name}
+                />{/key}{/if}{/if}
+          {#if kinds === 'streams' || kinds === 'profiles' || kinds === 'templates' || (kinds === 'channels' && mayWrite)}<ResourceTest
               {kinds}
               {name}
             />{/if}

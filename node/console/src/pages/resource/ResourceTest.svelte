@@ -1,23 +1,21 @@
 <!--
 @component
-Tests a stream, profile, template, channel or sink. Only the tests of channels and sinks contact another server.
+Tests a stream, profile, template or channel. Only the test of a channel contacts another server.
 -->
 <script lang="ts">
   import { action } from '$lib/action.svelte';
-  import { api, ok, type Schemas } from '$lib/api';
+  import { api, ok } from '$lib/api';
   import { parseObject, pretty } from '$lib/json';
-  import Description from '$lib/parts/Description.svelte';
   import { Button, Card, Field, Problem } from '$lib/ui';
 
-  let { kinds, name }: { kinds: 'streams' | 'profiles' | 'templates' | 'channels' | 'sinks'; name: string } = $props();
+  let { kinds, name }: { kinds: 'streams' | 'profiles' | 'templates' | 'channels'; name: string } = $props();
 
   let topic = $state('');
   let text = $state('');
   let answer = $state.raw<{ error?: string | null; allowed?: boolean }>();
-  let sink = $state.raw<Schemas['SinkTest']>();
 
   const trial = action(async () => {
-    [answer, sink] = [undefined, undefined];
+    answer = undefined;
     const params = { path: { name } };
     if (kinds === 'streams') {
       answer = await ok(
@@ -30,8 +28,6 @@ Tests a stream, profile, template, channel or sink. Only the tests of channels a
     } else if (kinds === 'templates') {
       const parameters = parseObject(text || '{}', 'the parameters') as Record<string, string>;
       answer = await ok(api.POST('/api/v1/templates/{name}/test', { params, body: { parameters } }));
-    } else if (kinds === 'sinks') {
-      sink = await ok(api.POST('/api/v1/sinks/{name}/test', { params }));
     } else {
       answer = await ok(api.POST('/api/v1/channels/{name}/test', { params }));
     }
@@ -61,16 +57,11 @@ Tests a stream, profile, template, channel or sink. Only the tests of channels a
     {/if}
     <div class="row">
       <Button type="submit" pending={trial.pending}>{kinds === 'channels' ? 'Send a test message' : 'Run test'}</Button>
-      {#if kinds === 'sinks'}<span class="muted">The test connects to the destination.</span>
-      {:else if kinds !== 'channels'}<span class="muted">The test uses the saved spec and changes nothing.</span>{/if}
+      {#if kinds !== 'channels'}<span class="muted">The test uses the saved spec and changes nothing.</span>{/if}
     </div>
     <Problem error={trial.error} />
     <div role="status">
-      {#if sink}
-        <p class={['notice', sink.ok ? 'ok' : 'bad']}>
-          The test {sink.ok ? 'passed' : 'failed'} on node {sink.node}: <Description text={sink.detail} />
-        </p>
-      {:else if answer && kinds === 'channels'}
+      {#if answer && kinds === 'channels'}
         <p class={['notice', answer.error ? 'bad' : 'ok']}>
           {answer.error ? `Not delivered: ${answer.error}` : 'Delivered.'}
         </p>

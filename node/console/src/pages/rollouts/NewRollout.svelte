@@ -195,5 +195,5 @@ The form for a typical rollout. For schedules, rates and other gates, users save
     <input type="checkbox" bind:checked={draft} /> Save as a draft, to add a schedule, a rate limit or other gates before
     starting
   </label>
-  <AffectedDevices {trial} />
+  {#snippet notices()}<AffectedDevices {trial} />{/snippet}
 </Dialog>

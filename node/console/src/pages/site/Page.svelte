@@ -1,8 +1,8 @@
 <script lang="ts">
   import { api, ok, optional, type Schemas } from '$lib/api';
-  import { catalog } from '$lib/catalog';
+  import { catalog, isResourceName } from '$lib/catalog';
   import { clock } from '$lib/clock.svelte';
-  import { DOWN_QUERY, downCount, expectedCount, health, outage, total, type Counts } from '$lib/fleet';
+  import { DOWN_QUERY, countStates, downCount, expectedCount, health, outage, total } from '$lib/fleet';
   import { capitalize, count, plural, UNKNOWN } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
@@ -21,30 +21,19 @@
 
   const SHOWN = 10;
   const here = $derived(term('site', name));
-  /** A device's site can be a string that is not a valid resource name. */
-  const isName = $derived(/^\w[\w.:@+=,-]{0,127}$/.test(name));
+  const isName = $derived(isResourceName(name));
 
   const now = load(
     async (signal) => {
-      const by = (by: string, which: string) =>
-        ok(api.GET('/api/v1/devices/counts', { params: { query: { by, q: allOf(here, which) } }, signal }));
-      const [states, resting, reasons, gone, cause] = await Promise.all([
-        by('state', 'maintenance:false'),
-        by('state', 'maintenance:true'),
-        by('reason', DOWN_QUERY),
+      const byReason = { by: 'reason', q: allOf(here, DOWN_QUERY) };
+      const [states, reasons, gone, cause] = await Promise.all([
+        countStates(here, signal),
+        ok(api.GET('/api/v1/devices/counts', { params: { query: byReason }, signal })),
         ok(api.GET('/api/v1/devices', { params: { query: { q: allOf(here, DOWN_QUERY), limit: SHOWN } }, signal })),
         outage(here, signal),
       ]);
-      const of = (state: string) => states.items.find((item) => item.value === state)?.count ?? 0;
-      const counts: Counts = {
-        online: of('online'),
-        stale: of('stale'),
-        offline: of('offline'),
-        never: of('never'),
-        maintenance: resting.count,
-      };
-      const missing = [...new Set([states, resting, reasons].flatMap((one) => one.missing_shards ?? []))];
-      return { counts, reasons: reasons.items, gone: gone.items, cause, missing };
+      const missing = [...new Set([...states.missing, ...(reasons.missing_shards ?? [])])];
+      return { counts: states.counts, reasons: reasons.items, gone: gone.items, cause, missing };
     },
     { on: ['presence'], every: 15, pace: 5 },
   );
