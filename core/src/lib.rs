@@ -19,6 +19,7 @@ pub mod configurations;
 pub mod contracts;
 pub mod controllers;
 pub mod device;
+pub mod device_import;
 pub mod escalation;
 pub mod events;
 pub mod groups;

@@ -1,6 +1,10 @@
 //! CSV as spreadsheets and databases write it, and text that a spreadsheet must not run as a formula.
 
+mod rows;
+
 use std::borrow::Cow;
+
+pub use rows::{Cursor, Row};
 
 /// The most columns in a row. Excel has the same limit, and can pad its rows up to it.
 pub const COLUMNS_MAX: usize = 16_384;

@@ -21,6 +21,7 @@ mod revocations;
 mod status;
 #[cfg(test)]
 mod tests;
+mod validity;
 
 pub use attachments::{
     ClientIdScope, DEVICES_MAX, INLINE_POLICY_BYTES_MAX, InlinePolicies, NO_PERMISSIONS_POLICY,
@@ -41,3 +42,4 @@ pub use revocations::{
     PresentedCertificate, REVOCATION_UPDATES_MAX, RevocationReason, RevocationUpdate, Revocations,
 };
 pub use status::{Status, StatusError};
+pub use validity::{DEFAULT_VALIDITY, LONG_VALIDITY, parse_validity};

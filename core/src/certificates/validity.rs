@@ -1,0 +1,42 @@
+//! The validity period of new device certificates.
+
+use std::time::Duration;
+
+use crate::{text::parse_quantity, time::parse_span};
+
+const YEAR: Duration = Duration::from_hours(24 * 365);
+/// The default for a certificate that the cluster signs. The device is expected to renew it.
+pub const DEFAULT_VALIDITY: Duration = YEAR;
+/// The default for a certificate that nothing renews.
+pub const LONG_VALIDITY: Duration = YEAR.saturating_mul(10);
+
+/// Reads a validity period such as `90d` or `10y`. A year has 365 days.
+pub fn parse_validity(text: &str) -> Result<Duration, String> {
+    // `6m` is more often meant as months, and would lock a fleet out after six minutes.
+    if text.trim_end().ends_with(['m', 'M']) {
+        return Err(format!(
+            "`{text}` could mean minutes or months: use s, h, d or y, such as 180d"
+        ));
+    }
+    let years = || parse_quantity(text, &[("y", YEAR.as_secs())]).map(Duration::from_secs);
+    parse_span(text)
+        .or_else(years)
+        .filter(|validity| (Duration::from_secs(1)..=YEAR * 30).contains(validity))
+        .ok_or_else(|| {
+            format!("`{text}` is not a validity period: use 1s to 30y, such as 90d or 10y")
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_validity_period_has_an_unambiguous_unit_and_a_range() {
+        assert_eq!(parse_validity("365d"), Ok(DEFAULT_VALIDITY));
+        assert_eq!(parse_validity("10y"), Ok(LONG_VALIDITY));
+        for text in ["", "365", "0d", "-1d", "31y", "6m", "99999999999999999y"] {
+            assert!(parse_validity(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,338 @@
+//! Maps the columns of a device list to the fields of a device.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+
+use super::excerpt;
+use crate::device::{Attributes, ENTRIES_MAX};
+
+/// Headers of the ID column, in lower case and without separators. An earlier one wins.
+pub const ID_HEADERS: [&str; 14] = [
+    "id",
+    "deviceid",
+    "thingname",
+    "clientid",
+    "commonname",
+    "cn",
+    "device",
+    "devices",
+    "thing",
+    "devicename",
+    "name",
+    "hostname",
+    "serialnumber",
+    "serial",
+];
+/// The ID headers that cannot be a title or the name of a device.
+pub const CERTAIN_ID_HEADERS: [&str; 4] = ["id", "deviceid", "thingname", "clientid"];
+pub const CSR_HEADERS: [&str; 5] = [
+    "csr",
+    "certificatesigningrequest",
+    "signingrequest",
+    "request",
+    "pem",
+];
+/// The columns of the console's export that describe a device's current state.
+const STATUS_HEADERS: [&str; 8] = [
+    "state",
+    "since",
+    "reason",
+    "firmware",
+    "configuration",
+    "lastseen",
+    "address",
+    "lasterror",
+];
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    Id,
+    Csr,
+    Text(&'static str),
+    Location(&'static str),
+    Latitude,
+    Longitude,
+    Groups,
+    Maintenance,
+    /// Several tags as `NAME=VALUE`.
+    Tags,
+    /// An entry of the map `tags` or `attributes`.
+    Entry(&'static str, String),
+    /// A header that names no field.
+    Unknown(String),
+    Unnamed,
+}
+
+/// The meaning of each column of a header row.
+#[derive(Clone, Debug)]
+pub struct Columns(Vec<Target>);
+
+fn normalize(header: &str) -> String {
+    header
+        .to_lowercase()
+        .replace(|c: char| !c.is_alphanumeric(), "")
+}
+
+/// Returns the position of the first of the `known` headers that a row has, in any spelling.
+pub fn find_header(cells: &[impl AsRef<str>], known: &[&str]) -> Option<usize> {
+    let names: Vec<_> = cells.iter().map(|cell| normalize(cell.as_ref())).collect();
+    known
+        .iter()
+        .find_map(|header| names.iter().position(|name| name == header))
+}
+
+impl Target {
+    fn from_header(header: &str) -> Self {
+        if let Some((map, name)) = header.split_once(['.', ':']) {
+            match map.to_lowercase().as_str() {
+                "tag" | "tags" => return Self::Entry("tags", name.trim().to_owned()),
+                "attribute" | "attributes" => {
+                    return Self::Entry("attributes", name.trim().to_owned());
+                },
+                _ => {},
+            }
+        }
+        match normalize(header).as_str() {
+            "type" | "devicetype" | "thingtype" | "thingtypename" => Self::Text("type"),
+            "site" | "siteid" | "sitename" => Self::Text("site"),
+            "region" => Self::Text("region"),
+            "groups" | "group" => Self::Groups,
+            "zone" | "locationzone" => Self::Location("zone"),
+            "floor" | "locationfloor" => Self::Location("floor"),
+            "description" | "locationdescription" => Self::Location("description"),
+            "lat" | "latitude" | "locationgpslat" => Self::Latitude,
+            "lng" | "lon" | "long" | "longitude" | "locationgpslng" => Self::Longitude,
+            "maintenance" => Self::Maintenance,
+            "tags" => Self::Tags,
+            _ if header.is_empty() => Self::Unnamed,
+            _ => Self::Unknown(excerpt(header)),
+        }
+    }
+}
+
+impl Columns {
+    pub fn new(header: &[impl AsRef<str>]) -> Self {
+        let id = find_header(header, &ID_HEADERS);
+        let csr = find_header(header, &CSR_HEADERS);
+        let targets = header.iter().enumerate().map(|(at, name)| match Some(at) {
+            at if at == id => Target::Id,
+            at if at == csr => Target::Csr,
+            _ => Target::from_header(name.as_ref().trim()),
+        });
+        Self(targets.collect())
+    }
+
+    /// Whether a column other than the ID names a field of a device.
+    pub(super) fn has_fields(&self) -> bool {
+        self.0
+            .iter()
+            .any(|target| !matches!(target, Target::Id | Target::Unknown(_) | Target::Unnamed))
+    }
+
+    /// The headers of the columns that [`Self::patch`] leaves out.
+    pub fn ignored(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        for target in &self.0 {
+            if let Target::Unknown(name) = target {
+                names.push(name.as_str());
+            }
+        }
+        names
+    }
+
+    /// Assigns an attribute to each unknown column, and returns their names.
+    pub(super) fn keep_unknown(&mut self) -> Result<Vec<String>, String> {
+        let unknown = self.ignored();
+        if unknown.len() > ENTRIES_MAX {
+            return Err(format!(
+                "the file has {} custom columns, but a device has at most {ENTRIES_MAX} attributes: remove columns",
+                unknown.len()
+            ));
+        }
+        let is_export = unknown.contains(&"state")
+            && (unknown.contains(&"since") || unknown.contains(&"last_seen"));
+
+        let mut kept = Vec::new();
+        for (number, target) in (1_usize..).zip(&mut self.0) {
+            let Target::Unknown(header) = &*target else {
+                continue;
+            };
+            if is_export && STATUS_HEADERS.contains(&normalize(header).as_str()) {
+                continue;
+            }
+            let words = header.split(|c: char| !c.is_alphanumeric() && !"_-".contains(c));
+            let mut name = words
+                .filter(|word| !word.is_empty())
+                .collect::<Vec<_>>()
+                .join("_");
+            if name.is_empty() {
+                name = format!("column_{number}");
+            }
+            // The name of an attribute must be ASCII.
+            let map = if name.is_ascii() {
+                "attributes"
+            } else {
+                "tags"
+            };
+            kept.push(format!("{map}.{name}"));
+            *target = Target::Entry(map, name);
+        }
+        Ok(kept)
+    }
+
+    /// Returns the position of a column that sets the same field as an earlier one.
+    pub(super) fn repeated(&self) -> Option<usize> {
+        let mut seen = BTreeSet::new();
+        self.0
+            .iter()
+            .position(|target| *target != Target::Unnamed && !seen.insert(target))
+    }
+
+    /// Returns the position of a value that has no header.
+    pub(super) fn stray_cell(&self, cells: &[String]) -> Option<usize> {
+        let is_unnamed = |at: usize| {
+            self.0
+                .get(at)
+                .is_none_or(|target| *target == Target::Unnamed)
+        };
+        // Exports of data frames start with an unnamed row number.
+        cells
+            .iter()
+            .enumerate()
+            .position(|(at, cell)| at > 0 && !cell.is_empty() && is_unnamed(at))
+    }
+
+    fn cell<'a>(&self, wanted: &Target, cells: &'a [String]) -> Option<&'a str> {
+        let at = self.0.iter().position(|target| target == wanted)?;
+        cells
+            .get(at)
+            .map(String::as_str)
+            .filter(|cell| !cell.is_empty())
+    }
+
+    pub(super) fn id<'a>(&self, cells: &'a [String]) -> &'a str {
+        self.cell(&Target::Id, cells).unwrap_or_default()
+    }
+
+    pub(super) fn csr<'a>(&self, cells: &'a [String]) -> Option<&'a str> {
+        self.cell(&Target::Csr, cells)
+    }
+
+    /// Converts trimmed cells to a valid merge patch. An empty cell changes nothing.
+    pub fn patch(&self, cells: &[String]) -> Result<String, String> {
+        let mut patch = Patch::default();
+        for (target, cell) in self
+            .0
+            .iter()
+            .zip(cells)
+            .filter(|(_, cell)| !cell.is_empty())
+        {
+            // A no-break space would create a second site that looks like the first.
+            let text = cell.replace(['\u{a0}', '\u{202f}', '\n', '\t'], " ");
+            match target {
+                Target::Text(field) => patch.set(field, text.into()),
+                Target::Location(field) => patch.set_in("location", field, text.into()),
+                Target::Entry(map, name) => patch.set_in(map, name, text.into()),
+                Target::Groups => patch.set("groups", groups(&text)),
+                Target::Maintenance => patch.set("maintenance", flag(&text)?.into()),
+                Target::Tags => patch.set_tags(&text),
+                Target::Id
+                | Target::Csr
+                | Target::Latitude
+                | Target::Longitude
+                | Target::Unknown(_)
+                | Target::Unnamed => {},
+            }
+        }
+
+        match [Target::Latitude, Target::Longitude].map(|target| self.cell(&target, cells)) {
+            [None, None] => {},
+            [Some(latitude), Some(longitude)] => {
+                let position = json!({ "lat": degrees(latitude)?, "lng": degrees(longitude)? });
+                patch.set_in("location", "gps", position);
+            },
+            _ => return Err("a position needs both latitude and longitude".to_owned()),
+        }
+
+        let patch = Value::Object(patch.0).to_string();
+        Attributes::default()
+            .patched(&patch.clone().into())
+            .map_err(|error| error.to_string())?;
+        Ok(patch)
+    }
+}
+
+#[derive(Default)]
+struct Patch(Map<String, Value>);
+
+impl Patch {
+    fn set(&mut self, field: &str, value: Value) {
+        self.0.insert(field.to_owned(), value);
+    }
+
+    fn set_in(&mut self, field: &str, name: &str, value: Value) {
+        if let Value::Object(entries) = self.0.entry(field).or_insert_with(|| json!({})) {
+            entries.insert(name.to_owned(), value);
+        }
+    }
+
+    /// Reads `owner=Anna Meier ring=beta`. Text without a name becomes the tag `tags`.
+    fn set_tags(&mut self, text: &str) {
+        let mut pairs: Vec<(&str, String)> = Vec::new();
+        for word in text.split_inclusive([' ', ';', ',', '|']) {
+            if let Some((name, value)) = word.split_once('=') {
+                pairs.push((name, value.to_owned()));
+            } else if let Some((_, value)) = pairs.last_mut() {
+                value.push_str(word);
+            } else {
+                pairs.push(("tags", word.to_owned()));
+            }
+        }
+        for (name, value) in pairs {
+            self.set_in(
+                "tags",
+                name,
+                value.trim_end_matches([' ', ';', ',', '|']).into(),
+            );
+        }
+    }
+}
+
+/// A name can contain a comma, so a comma separates names only before a space.
+fn groups(text: &str) -> Value {
+    let names = text
+        .split([' ', ';', '|'])
+        .map(|name| name.trim_end_matches(','));
+    names.filter(|name| !name.is_empty()).collect()
+}
+
+/// Excel writes booleans in the user's language.
+fn flag(text: &str) -> Result<bool, String> {
+    match text.to_lowercase().as_str() {
+        "true" | "yes" | "1" | "wahr" | "vrai" | "verdadero" => Ok(true),
+        "false" | "no" | "0" | "falsch" | "faux" | "falso" => Ok(false),
+        _ => Err(format!(
+            "maintenance must be true or false, not `{}`",
+            excerpt(text)
+        )),
+    }
+}
+
+/// Degrees have no thousands separator, so a comma is always the decimal mark.
+fn degrees(text: &str) -> Result<f64, String> {
+    let plain = text
+        .trim_end_matches('°')
+        .replace(',', ".")
+        .replace('−', "-");
+    let number = plain
+        .parse::<f64>()
+        .ok()
+        .filter(|number| number.is_finite());
+    number.ok_or_else(|| {
+        format!(
+            "`{}` is not a coordinate: use decimal degrees, such as 52.52",
+            excerpt(text)
+        )
+    })
+}

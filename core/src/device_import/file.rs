@@ -1,0 +1,265 @@
+//! Finds the header of a device file, and validates its rows one at a time.
+
+use std::{borrow::Cow, collections::BTreeMap, iter};
+
+use bytes::Bytes;
+
+use super::{CERTAIN_ID_HEADERS, Columns, ID_HEADERS, excerpt, find_header};
+use crate::{
+    ids::DeviceId,
+    spreadsheet::{Cursor, Row, Sheet},
+    text,
+};
+
+/// Bounds the memory that finding repeated IDs takes.
+const ROWS_MAX: usize = 250_000;
+/// More than the largest valid device with a CSR.
+const ROW_BYTES_MAX: usize = 64 << 10;
+const TITLE_ROWS_MAX: usize = 10;
+const PEM_LINES_MAX: usize = 64;
+const SUMMARY_LABELS: [&str; 6] = ["total", "totals", "subtotal", "sum", "summe", "gesamt"];
+
+/// Whether an ID is the label of the summary row that spreadsheets put below a table.
+pub fn is_summary_label(id: &str) -> bool {
+    SUMMARY_LABELS.contains(&id.trim_end_matches(':').to_lowercase().as_str())
+}
+
+#[derive(Debug)]
+pub struct DeviceRow {
+    /// The line on which the row starts, from 1.
+    pub line: usize,
+    /// The ID as written, which can be invalid or empty.
+    pub id: String,
+    pub content: Result<ValidRow, String>,
+}
+
+#[derive(Debug)]
+pub struct ValidRow {
+    pub device: DeviceId,
+    /// A merge patch of the device's attributes.
+    pub patch: Bytes,
+    pub csr: Option<String>,
+}
+
+/// An iterator over the rows of a file. It holds the text and the IDs, but no parsed rows.
+#[derive(Debug)]
+pub struct DeviceFile {
+    /// The number of rows, including invalid ones.
+    pub total: usize,
+    /// The assumptions made while reading, for the user to check.
+    pub notes: Vec<String>,
+    sheet: Sheet,
+    cursor: Cursor,
+    header: Vec<String>,
+    columns: Columns,
+    first_lines: BTreeMap<DeviceId, usize>,
+}
+
+impl DeviceFile {
+    /// Fails only if the file as a whole is unusable.
+    pub fn new(bytes: &[u8]) -> Result<Self, String> {
+        let mut notes = Vec::new();
+        let sheet = Sheet::new(&decode(bytes, &mut notes)?)?;
+        let mut cursor = Cursor::default();
+        let header = read_header(&sheet, &mut cursor, &mut notes)?;
+
+        let mut columns = Columns::new(&header);
+        let kept = columns.keep_unknown()?;
+        if let Some(name) = columns.repeated().and_then(|at| header.get(at)) {
+            return Err(format!(
+                "the header has two columns for `{}`: remove or rename one",
+                excerpt(name)
+            ));
+        }
+        if !kept.is_empty() {
+            notes.push(format!("Custom columns are stored as {}.", kept.join(", ")));
+        }
+        if !columns.ignored().is_empty() {
+            notes.push(format!(
+                "These columns of an export are read-only and ignored: {}.",
+                columns.ignored().join(", ")
+            ));
+        }
+
+        let mut file = Self {
+            total: 0,
+            notes,
+            sheet,
+            cursor,
+            header,
+            columns,
+            first_lines: BTreeMap::new(),
+        };
+        file.count_rows()?;
+        file.cursor = cursor;
+        Ok(file)
+    }
+
+    fn count_rows(&mut self) -> Result<(), String> {
+        let has_break = |cell: &String| cell.contains('\n') && !cell.starts_with("-----BEGIN");
+        let mut first_break = None;
+        while let Some(row) = self.next_row() {
+            self.total += 1;
+            if self.total > ROWS_MAX {
+                return Err(format!("the file has more than {ROWS_MAX} rows: split it"));
+            }
+            if first_break.is_none() && row.cells.iter().flatten().any(has_break) {
+                first_break = Some(row.line);
+            }
+        }
+
+        if self.total == 0 {
+            return Err("the file has no devices".to_owned());
+        }
+        self.notes.extend(first_break.map(|line| {
+            format!("Line breaks in quoted cells become spaces, first in line {line}.")
+        }));
+        Ok(())
+    }
+
+    fn next_row(&mut self) -> Option<Row> {
+        let mut rows = iter::from_fn(|| self.sheet.next_row(&mut self.cursor, self.header.len()));
+        // Concatenated exports repeat the header.
+        let row = rows.find(|row| row.cells.as_ref() != Some(&self.header))?;
+        if row.cells.as_deref().is_none_or(has_cut_pem) {
+            self.skip_pem();
+        }
+        Some(row)
+    }
+
+    /// Skips the rest of a CSR that lacks a quote, because its lines could pass for device IDs.
+    fn skip_pem(&mut self) {
+        let mut ahead = self.cursor;
+        for _ in 0..PEM_LINES_MAX {
+            let row = self.sheet.next_row(&mut ahead, self.header.len());
+            match row.and_then(|row| row.cells).as_deref() {
+                Some([first, ..]) if first.starts_with("-----END") => {
+                    self.cursor = ahead;
+                    return;
+                },
+                Some([_]) => {},
+                _ => return,
+            }
+        }
+    }
+
+    fn validate(&mut self, line: usize, cells: &[String]) -> Result<ValidRow, String> {
+        if cells.iter().map(String::len).sum::<usize>() > ROW_BYTES_MAX {
+            return Err(format!("the row is longer than {ROW_BYTES_MAX} bytes"));
+        }
+        if let Some(at) = self.columns.stray_cell(cells) {
+            return Err(format!(
+                "column {} has a value but no header: name it, or quote values that contain the delimiter",
+                at + 1
+            ));
+        }
+        if has_cut_pem(cells) {
+            return Err("a CSR that spans several lines must be in double quotes".to_owned());
+        }
+
+        let id = self.columns.id(cells);
+        if is_summary_label(id) {
+            return Err("this looks like a summary row: delete it".to_owned());
+        }
+        let device = DeviceId::parse(id).map_err(|error| format!("invalid device ID: {error}"))?;
+        let patch = self.columns.patch(cells)?.into();
+        let first = *self.first_lines.entry(device.clone()).or_insert(line);
+        if first != line {
+            return Err(format!("line {first} has the same ID"));
+        }
+
+        let csr = self.columns.csr(cells).map(str::to_owned);
+        Ok(ValidRow { device, patch, csr })
+    }
+}
+
+impl Iterator for DeviceFile {
+    type Item = DeviceRow;
+
+    fn next(&mut self) -> Option<DeviceRow> {
+        let Row { line, cells } = self.next_row()?;
+        let id = excerpt(self.columns.id(cells.as_deref().unwrap_or_default()));
+        let content = match cells {
+            Some(cells) => self.validate(line, &cells),
+            None => Err("a quote is not closed at the end of its cell: close it, and double any quote inside the cell".to_owned()),
+        };
+        Some(DeviceRow { line, id, content })
+    }
+}
+
+fn has_cut_pem(cells: &[String]) -> bool {
+    cells
+        .iter()
+        .any(|cell| cell.starts_with("-----BEGIN") && !cell.contains("-----END"))
+}
+
+fn decode<'a>(bytes: &'a [u8], notes: &mut Vec<String>) -> Result<Cow<'a, str>, String> {
+    if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
+        return Err("the file is a workbook: save it as CSV first".to_owned());
+    }
+    text::decode(bytes).or_else(|error| {
+        notes.push(
+            "The file is not UTF-8, so it is read as Windows-1252. Check its accented letters."
+                .to_owned(),
+        );
+        text::windows_1252(bytes)
+            .map(Cow::Owned)
+            .ok_or_else(|| error.to_string())
+    })
+}
+
+/// Moves the cursor behind the header. A plain list of IDs needs none.
+fn read_header(
+    sheet: &Sheet,
+    cursor: &mut Cursor,
+    notes: &mut Vec<String>,
+) -> Result<Vec<String>, String> {
+    let mut top = Vec::new();
+    while top.len() <= TITLE_ROWS_MAX
+        && let Some(row) = sheet.next_row(cursor, usize::MAX)
+    {
+        let cells = row.cells.unwrap_or_default();
+        let has_fields =
+            find_header(&cells, &ID_HEADERS).is_some() && Columns::new(&cells).has_fields();
+        if has_fields || find_header(&cells, &CERTAIN_ID_HEADERS).is_some() {
+            if !top.is_empty() {
+                notes.push(format!(
+                    "The lines above the header in line {} are ignored.",
+                    row.line
+                ));
+            }
+            return Ok(cells);
+        }
+        top.push(cells);
+    }
+
+    *cursor = Cursor::default();
+    if let Some(first) = top
+        .first()
+        .filter(|first| find_header(first.as_slice(), &ID_HEADERS).is_some())
+    {
+        sheet.next_row(cursor, usize::MAX);
+        return Ok(first.clone());
+    }
+    if !is_plain_list(&top) {
+        return Err(
+            "the file has no `id` column: add a header row, such as id,type,site".to_owned(),
+        );
+    }
+    notes.push("The file has no header, so each line is read as a device ID.".to_owned());
+    Ok(vec!["id".to_owned()])
+}
+
+/// Whether the rows have one column, and do not start with a capitalized word above numbered IDs.
+fn is_plain_list(rows: &[Vec<String>]) -> bool {
+    let is_numbered = |id: &String| id.contains(|c: char| c.is_ascii_digit());
+    let mut ids = rows.iter().filter_map(|cells| cells.first());
+    let starts_with_word = ids
+        .next()
+        .is_some_and(|id| id.starts_with(char::is_uppercase) && !is_numbered(id));
+    let has_heading = starts_with_word && rows.len() > 1 && ids.all(is_numbered);
+    !has_heading
+        && rows
+            .iter()
+            .all(|cells| cells.iter().skip(1).all(String::is_empty))
+}

@@ -1,0 +1,105 @@
+use serde_json::{Value, json};
+
+use super::DeviceFile;
+
+fn first_patch(bytes: &[u8]) -> Value {
+    let row = DeviceFile::new(bytes).unwrap().next().unwrap();
+    serde_json::from_slice(&row.content.unwrap().patch).unwrap()
+}
+
+/// Lists each row as `LINE:ID`, or as `LINE!` if it is invalid.
+fn outline(text: &str) -> String {
+    let file = DeviceFile::new(text.as_bytes()).unwrap();
+    let total = file.total;
+    let rows = file.map(|row| match row.content {
+        Ok(valid) => format!("{}:{}", row.line, valid.device),
+        Err(_) => format!("{}!", row.line),
+    });
+    let rows: Vec<_> = rows.collect();
+    assert_eq!(rows.len(), total);
+    rows.join(" ")
+}
+
+#[test]
+fn every_column_is_kept_however_excel_saved_the_file() {
+    let text = "sep=;\r\nDevices;;\r\n;;\r\nSITE;Device ID;Latitude;LNG;Tags.Owner;Serial No.;Größe;Groups;Maintenance;Type;\r\n\
+                Köln;a;52,5;-13,25;\"Meier; \"\"A\"\"\";007;L;x, y;WAHR;;\r\n";
+    let marked = format!("\u{feff}{text}");
+    let expected = json!({
+        "site": "Köln", "location": {"gps": {"lat": 52.5, "lng": -13.25}}, "groups": ["x", "y"], "maintenance": true,
+        "tags": {"Owner": "Meier; \"A\"", "Größe": "L"}, "attributes": {"Serial_No": "007"},
+    });
+    for bytes in [
+        marked.as_bytes().to_vec(),
+        marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.chars().map(|c| u8::try_from(c).unwrap()).collect(),
+    ] {
+        assert_eq!(first_patch(&bytes), expected);
+    }
+}
+
+#[test]
+fn an_export_of_the_console_imports_without_its_status_columns() {
+    let patch = first_patch(b"id,state,since,tags\na,online,today,owner=Anna Meier ring=beta");
+    assert_eq!(
+        patch,
+        json!({"tags": {"owner": "Anna Meier", "ring": "beta"}})
+    );
+}
+
+#[test]
+fn a_bad_row_costs_no_other_row() {
+    for (rows, expected) in [
+        ("a,\"x,y\nb,x,y\n\nc,x,y", "2! 3:b 5:c"),
+        ("a,\"x,y\nb,x,y\nc,\"x\",y", "2! 3:b 4:c"),
+        ("a,x,\"y\nb,x,5\"\nc,x,y", "2! 3:b 4:c"),
+        ("\"a\",\"x,\"y\"\n\"b\",\"x\",\"y\"", "2! 3:b"),
+        ("a,x,\"two\nlines\"\nb,x,y", "2:a 4:b"),
+        (
+            "a,x,y,z\na\na\nb c\n,x\nid,type,site\nTotal",
+            "2! 3:a 4! 5! 6! 8!",
+        ),
+        ("a,x,-----BEGIN X\nMIIB\n-----END X\nb,x,y", "2! 5:b"),
+    ] {
+        assert_eq!(
+            outline(&format!("id,type,site\n{rows}")),
+            expected,
+            "{rows}"
+        );
+    }
+    assert_eq!(
+        outline("id,lat,lng\na,91,0\nb,1\nc,NaN,1\nd,1,2"),
+        "2! 3! 4! 5:d"
+    );
+    assert_eq!(outline("a\n\"b\nc\n"), "1:a 2! 3:c");
+}
+
+#[test]
+fn an_unusable_file_is_rejected_with_its_cause() {
+    for (text, cause) in [
+        ("", "no devices"),
+        ("id,site\n", "no devices"),
+        ("a,hq\n", "no `id` column"),
+        ("Kamera\ncam-1\n", "no `id` column"),
+        ("id,site,Site\na,b,c", "two columns"),
+        ("PK\x03\x04", "workbook"),
+    ] {
+        let error = DeviceFile::new(text.as_bytes()).unwrap_err();
+        assert!(error.contains(cause), "{text}: {error}");
+    }
+}
+
+#[test]
+fn reading_takes_linear_work_and_keeps_no_parsed_rows() {
+    let [small, large] = [500, 5000].map(|count| {
+        let rows: Vec<_> = (0..count)
+            .map(|n| format!("meter-{n:05},meter,hq"))
+            .collect();
+        let text = format!("id,type,site\n{}", rows.join("\n"));
+        allocation_counter::measure(|| {
+            assert_eq!(DeviceFile::new(text.as_bytes()).unwrap().count(), count);
+        })
+    });
+    assert!(large.bytes_total < 11 * small.bytes_total, "{large:?}");
+    assert!(large.bytes_max < 5000 * 200, "{large:?}");
+}
