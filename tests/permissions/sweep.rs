@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, fs, path::Path};
 
 use serde_json::{Map, Value, json};
-use umbel_tests::HttpResponse;
+use umbel_tests::{HttpResponse, eventually};
 
 use super::fleet::{Credential, Fleet, SECRET, Token, policy, registration};
 
@@ -245,6 +245,46 @@ impl Intruder {
         }
     }
 
+    /// The body of an import is CSV, which the schemas do not describe.
+    fn try_import(&mut self) {
+        let rows = DEVICES.map(|device| format!("{device},hq,")).join("\n");
+        let file = format!("id,site,groups\n{rows}\nhq-new,hq,gateways\nplant-new,plant,");
+        let bearer = format!("Bearer {}", self.token.secret);
+        let headers = [
+            ("authorization", bearer.as_str()),
+            ("content-type", "text/csv"),
+        ];
+        let accepted = self.accepted;
+        let [preview, started] = ["device-import-preview", "device-imports"].map(|route| {
+            let path = format!("/api/v1/{route}?certificates=all");
+            let answer = self
+                .fleet
+                .node
+                .http("POST", &path, &headers, file.as_bytes());
+            self.inspect(("POST", &path), &answer);
+            answer.json()
+        });
+
+        let path = format!("device-imports/{}", started["id"].as_str().unwrap());
+        let import = eventually("the import completes", || {
+            let import = self.fleet.get(&self.token, &path).json();
+            (import["state"] == "completed").then_some(import)
+        });
+        assert_eq!(import["counts"]["failed"], 5, "{preview}");
+        assert_eq!(import["counts"], preview["counts"]);
+
+        let failures = self.fleet.get(&self.token, &format!("{path}/failures"));
+        self.inspect(("GET", &path), &failures);
+        let issued = self
+            .fleet
+            .get(&self.token, &format!("{path}/certificates"))
+            .json();
+        assert_eq!(issued["items"][0]["device"], "hq-door");
+        self.obtained
+            .extend(self.fleet.credential_in(&issued["items"][0]));
+        self.use_credentials(accepted, ("POST", &path));
+    }
+
     fn try_aws_api(&mut self) {
         let mut routes = BTreeSet::new();
         path_literals(
@@ -398,6 +438,7 @@ fn path_literals(folder: &Path, found: &mut BTreeSet<String>) {
 fn a_site_operator_reaches_nothing_outside_the_site_through_any_route() {
     let mut intruder = Intruder::new();
     let before = intruder.snapshot_outside_scope();
+    intruder.try_import();
     intruder.try_http_api();
     intruder.try_aws_api();
     for (after, before) in intruder.snapshot_outside_scope().iter().zip(&before) {

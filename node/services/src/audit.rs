@@ -106,6 +106,22 @@ impl AuditWriter {
         }
     }
 
+    /// Writes the entries of a background job. It waits for a slow log, which would otherwise overflow the retry queue.
+    pub async fn write_all(&self, entries: &[Entry]) {
+        for batch in entries.chunks(WRITE_BATCH_SIZE) {
+            if Box::pin(self.services.fleet.append_audit(batch.to_vec()))
+                .await
+                .is_ok()
+            {
+                count_entries("written", batch.len());
+            } else {
+                for entry in batch {
+                    self.enqueue(entry.clone());
+                }
+            }
+        }
+    }
+
     /// Like [`Self::write`], for a change whose provisional entry is in `shard`.
     pub async fn finish(&self, shard: ShardId, entry: Entry) {
         let written = self.services.fleet.finish_audit(shard, entry.clone());

@@ -56,6 +56,7 @@ fn issuer(config: &Config) -> IssuerSettings {
     IssuerSettings {
         admission: admission(config),
         hooks: config.provisioning.clone(),
+        validity: config.certificate_validity,
         mqtt_listener: for_devices.map(|listener| (listener.name.clone(), listener.bind.port())),
         server_certificate: config.tls.as_ref().map(|tls| tls.certificate.clone()),
         shared_names: listeners()

@@ -1,10 +1,10 @@
-//! `[provisioning]`: pre-provisioning hooks. Their URLs can be set only in the node configuration.
+//! `[provisioning]`: certificate validity, and pre-provisioning hooks. Hook URLs can be set only here.
 
 use std::collections::BTreeMap;
 
 use hyper::Uri;
-use umbel_core::ids::Name;
-use umbel_services::provisioning::HookSettings;
+use umbel_core::{certificates::parse_validity, ids::Name};
+use umbel_services::{certificates::ValiditySettings, provisioning::HookSettings};
 use umbel_web::is_private;
 
 use super::{ConfigError, oidc::roots, raw, resolve::invalid_value};
@@ -26,6 +26,22 @@ pub(super) fn resolve(raw: &raw::Provisioning) -> Result<HookSettings, ConfigErr
     let ca = raw.ca.as_deref();
     let roots = ca.map(|path| roots("provisioning.ca", path)).transpose()?;
     Ok(HookSettings { hooks, roots })
+}
+
+pub(super) fn validity(raw: &raw::Provisioning) -> Result<ValiditySettings, ConfigError> {
+    let parse = |key: &'static str, text: &str| {
+        parse_validity(text).map_err(|detail| invalid_value(key, detail))
+    };
+    Ok(ValiditySettings {
+        device: parse(
+            "provisioning.certificate_validity",
+            &raw.certificate_validity,
+        )?,
+        camera: parse(
+            "provisioning.camera_certificate_validity",
+            &raw.camera_certificate_validity,
+        )?,
+    })
 }
 
 #[cfg(test)]

@@ -390,8 +390,13 @@ section!(
 );
 
 section!(
-    /// Provisioning of new devices with templates.
+    /// Provisioning of new devices, and the validity of their certificates.
     Provisioning {
+        /// Validity of the device certificates that the cluster issues and renews, such as `90d` or `10y`. A request can override
+        /// it. Use the same value on all nodes.
+        certificate_validity: String = "365d".to_owned(),
+        /// Validity of the certificate that all cameras share.
+        camera_certificate_validity: String = "10y".to_owned(),
         /// URLs of pre-provisioning hooks, by the name that templates use: `{ inventory = "https://erp.example.com/devices" }`.
         /// `http://` is allowed only for this machine. Use the same value on all nodes that devices connect to.
         hooks: BTreeMap<String, String> = BTreeMap::new(),

@@ -74,6 +74,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         oidc: oidc::resolve(raw)?,
         cameras: super::cameras::resolve(raw)?.map(Box::new),
         provisioning: provisioning::resolve(&raw.provisioning)?,
+        certificate_validity: provisioning::validity(&raw.provisioning)?,
         aws_requests_per_minute: raw.api.requests_per_minute,
         aws: raw.aws.bind.0.map(|bind| Aws { bind }),
         f2_certificates: super::f2_certificates::resolve(&raw.f2_certificates)?,

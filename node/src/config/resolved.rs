@@ -9,7 +9,10 @@ use umbel_core::{
     ids::ShadowName,
     policy::Policy,
 };
-use umbel_services::{identity::StaticUser, provisioning::HookSettings, users::OidcSettings};
+use umbel_services::{
+    certificates::ValiditySettings, identity::StaticUser, provisioning::HookSettings,
+    users::OidcSettings,
+};
 
 use super::{
     cluster::Cluster,
@@ -59,6 +62,7 @@ pub struct Config {
     pub oidc: Option<OidcSettings>,
     pub cameras: Option<Box<super::CameraPort>>,
     pub provisioning: HookSettings,
+    pub certificate_validity: ValiditySettings,
     /// The data and control planes of AWS.
     pub aws: Option<Aws>,
     /// Rate limit of the AWS API per caller.

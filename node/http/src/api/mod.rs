@@ -49,6 +49,7 @@ pub(crate) mod clients;
 mod cluster;
 mod configurations;
 mod controllers;
+mod device_import;
 pub(crate) mod devices;
 mod diagnostics;
 mod events;
@@ -91,6 +92,7 @@ struct Context {
     rollouts: Arc<rollouts::overview::RolloutCache>,
     /// Memory budget for streamed request bodies.
     large: events::large_body::Budget,
+    imports: device_import::ImportSlots,
     /// One permit per event stream.
     streams: Arc<Pool>,
     /// Event data by device.
@@ -121,6 +123,7 @@ pub fn router(
         refusals: Arc::new(RateLimiter::new(provisioning::attempt::REFUSALS_PER_MINUTE)),
         summaries: Arc::default(),
         large: events::large_body::Budget::new(limits),
+        imports: device_import::ImportSlots::default(),
         rollouts: Arc::default(),
         streams: Arc::new(Pool::new(
             Shares::new(Quota::Streams, limits.quotas.streams)
@@ -228,6 +231,7 @@ pub(crate) fn table() -> Vec<Route> {
         cluster::routes(),
         configurations::routes(),
         controllers::routes(),
+        device_import::routes(),
         devices::routes(),
         diagnostics::routes(),
         events::routes(),

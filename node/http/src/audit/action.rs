@@ -15,7 +15,7 @@ use crate::server::policy::{AuditRule, RoutePolicy};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AuditAction {
     verb: &'static str,
-    kind: &'static str,
+    pub(super) kind: &'static str,
     name: Option<String>,
     device: Option<String>,
     /// Set for a dry run.

@@ -7,6 +7,7 @@
 
 mod action;
 mod change;
+mod devices;
 mod policies;
 mod provisional;
 mod provisioning;
@@ -45,6 +46,7 @@ use self::{action::AuditAction, provisional::Provisional};
 pub(crate) use self::{
     action::singular,
     change::{AuditedDevice, Change},
+    devices::DeviceAudit,
     provisional::write_provisional,
     stream::StreamOutcome,
 };
@@ -173,6 +175,7 @@ async fn run_audited(
         return Ok(next.run(request).await);
     };
     let payer = audit.admit(&request)?;
+    DeviceAudit::attach(&audit, &mut request, &act, payer.as_ref());
     let share = request.extensions().get::<Share>().cloned();
     let permit = Arc::clone(&audit.changes).try_acquire_owned();
     let permit = permit

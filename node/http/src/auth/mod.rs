@@ -29,6 +29,7 @@ pub use self::local_only::LocalOnlyGatekeeper;
 pub(crate) use self::{
     authenticate::{AuthContext, identify_requester},
     cookie::{Cookie, LoginCookie, is_local_path},
+    revalidation::Credential,
 };
 
 /// The access control of one listener.

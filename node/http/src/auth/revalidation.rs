@@ -32,7 +32,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The credential of a running request.
 #[derive(Clone)]
-pub(super) struct Credential {
+pub(crate) struct Credential {
     gatekeeper: Arc<dyn Gatekeeper>,
     shown: PresentedCredential,
 }
@@ -74,7 +74,11 @@ impl Credential {
     pub(super) async fn run(self, request: Request, next: Next) -> Response {
         let (is_read, began) = (request.method() == Method::GET, Instant::now());
         let denied = Arc::new(OnceLock::new());
-        let request = request.map(|body| self.watch(body, Arc::clone(&denied), true));
+        let mut request = request.map(|body| self.watch(body, Arc::clone(&denied), true));
+        if request.method() == Method::POST {
+            // For work that continues after the response.
+            request.extensions_mut().insert(self.clone());
+        }
         let response = next.run(request).await;
         let mut denied = denied.get().cloned();
         if is_read && response.status().is_success() && began.elapsed() >= CHECK_INTERVAL {
@@ -127,16 +131,15 @@ impl Credential {
         }
     }
 
-    async fn check(&self) -> Result<(), AuthenticationError> {
+    /// Returns the principal with its current permissions.
+    pub(crate) async fn check(&self) -> Result<Principal, AuthenticationError> {
         self.gatekeeper.confirm().await?;
         match &self.shown {
-            PresentedCredential::Token(secret) => self.gatekeeper.token(secret.reveal()).map(drop),
-            PresentedCredential::Session(principal) => {
-                self.gatekeeper.revalidate(principal).map(drop)
-            },
+            PresentedCredential::Token(secret) => self.gatekeeper.token(secret.reveal()),
+            PresentedCredential::Session(principal) => self.gatekeeper.revalidate(principal),
             PresentedCredential::Certificate(devices, peer) => {
                 let asker = by_certificate(devices.as_ref(), peer).await;
-                asker.why_not.map_or(Ok(()), Err)
+                asker.why_not.map_or(Ok(asker.principal), Err)
             },
         }
     }

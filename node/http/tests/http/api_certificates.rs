@@ -381,6 +381,7 @@ async fn nodes_read_the_placeholder_of_a_renewed_certificate() {
         paper: CertificateSource::New {
             request: SigningRequest::from_certificate(&old.der).unwrap(),
             authority: None,
+            validity: None,
         },
         said: EnrollmentAttributes::default(),
         door: "est",

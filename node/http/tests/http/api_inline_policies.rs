@@ -100,6 +100,7 @@ async fn an_imported_device_cannot_be_claimed_and_renews_with_its_inline_policy(
         paper: CertificateSource::New {
             request: SigningRequest::from_certificate(&old).unwrap(),
             authority: None,
+            validity: None,
         },
         said: EnrollmentAttributes::default(),
         door: "est",

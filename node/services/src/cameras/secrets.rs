@@ -2,7 +2,7 @@
 //! the cluster. It is replaced when it is revoked, is due for renewal, or its CA is no longer
 //! trusted.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc};
 
 use ring::hmac;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
@@ -24,8 +24,6 @@ use crate::{
 
 /// The common name that the camera profile accepts.
 const COMMON_NAME: &str = "camera_client";
-/// Long, because a camera may fetch its certificate only once.
-const CERTIFICATE_VALIDITY: Duration = Duration::from_hours(24 * 3650);
 /// The key in the cluster's key-value store. Also the associated data for encryption.
 const STORAGE_KEY: &str = "cameras/certificate";
 /// The HMAC label for deriving the key that signs upload URLs. Must not be used for anything else.
@@ -123,7 +121,7 @@ impl CameraSecrets {
             request: Some(&key.signing_request().map_err(unavailable)?),
             authority: None,
             site: None,
-            life: CERTIFICATE_VALIDITY,
+            life: self.issuer.validity.camera,
         });
         let issued = issued.map_err(|why| CameraSecretError::Missing(why.to_string()))?;
         let row = parse_certificate_record(

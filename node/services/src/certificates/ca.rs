@@ -114,14 +114,16 @@ impl Signers {
 
     /// Whether a CA can sign for devices without a site.
     pub(crate) fn can_sign(&self) -> bool {
+        self.check_ca(None).is_ok()
+    }
+
+    /// Checks that a CA can sign for the devices of a site.
+    pub(crate) fn check_ca(&self, site: Option<&str>) -> Result<(), SignError> {
         let trusts = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
-        select_ca(
-            &self.catalog_cas(),
-            None,
-            None,
-            (self.clock.wall(), &trusts),
-        )
-        .is_some()
+        match select_ca(&self.catalog_cas(), None, site, (self.now(), &trusts)) {
+            Some(_) => Ok(()),
+            None => Err(no_eligible_ca(site)),
+        }
     }
 
     /// Signs a certificate for a device.
@@ -130,10 +132,9 @@ impl Signers {
         let all = self.catalog_cas();
         let trusts = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
         let chosen = select_ca(&all, wish.authority, wish.site, (now, &trusts));
-        let chosen = chosen.ok_or_else(|| match (wish.authority, wish.site) {
-            (Some(name), _) => SignError::UnusableCa(name.clone()),
-            (None, Some(site)) => SignError::NoEligibleCa(format!("devices of {site}")),
-            (None, None) => SignError::NoEligibleCa("devices without a site".to_owned()),
+        let chosen = chosen.ok_or_else(|| match wish.authority {
+            Some(name) => SignError::UnusableCa(name.clone()),
+            None => no_eligible_ca(wish.site),
         })?;
         let signer = self.signer(chosen)?;
         let (certificate, key) = match (wish.device, wish.request) {
@@ -261,6 +262,13 @@ impl Signers {
         let key = self.vault.known_sealing_key()?;
         SecretCipher::new(&key)?.decrypt(&key_aad(name), sealed)
     }
+}
+
+fn no_eligible_ca(site: Option<&str>) -> SignError {
+    SignError::NoEligibleCa(match site {
+        Some(site) => format!("devices of {site}"),
+        None => "devices without a site".to_owned(),
+    })
 }
 
 fn read(catalog: &Catalog, before: &[CatalogCa]) -> Vec<CatalogCa> {

@@ -1,6 +1,6 @@
 //! Requests, results and errors of certificate issuance.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use super::ca::SignError;
 use parking_lot::Mutex;
@@ -118,6 +118,8 @@ pub struct SigningOrder {
     pub site: Option<String>,
     /// The signing CA. By default, the site determines it.
     pub authority: Option<Name>,
+    /// Overrides the configured validity.
+    pub validity: Option<Duration>,
     /// The current certificate, which is retired after the first use of the new one.
     pub replaces: Option<CertificateDer<'static>>,
     /// Name of the provisioning method.

@@ -32,12 +32,10 @@ use super::{
     },
     key_generator::KeyGenerator,
     parse::parse_certificate_record,
-    settings::IssuerSettings,
+    settings::{IssuerSettings, ValiditySettings},
 };
 use crate::{identity::AccessControl, provisioning::Hooks};
 
-/// Validity of a device certificate. The device is expected to renew it.
-const DEVICE_CERTIFICATE_VALIDITY: Duration = Duration::from_hours(24 * 365);
 /// Validity of a temporary claim certificate for manual provisioning. Same as on AWS.
 const CLAIM_VALIDITY: Duration = Duration::from_mins(5);
 
@@ -47,6 +45,7 @@ pub struct CertificateIssuer {
     pub(crate) router: FleetRouter,
     pub(crate) access: Arc<AccessControl>,
     pub(crate) hooks: Hooks,
+    pub(crate) validity: ValiditySettings,
     admission: Admission,
     /// The name of the listener advertised to devices, and its port once bound.
     mqtt: Option<(String, OnceLock<u16>)>,
@@ -74,6 +73,7 @@ impl CertificateIssuer {
             router: router.clone(),
             access: Arc::clone(access),
             hooks: Hooks::new(&settings.hooks),
+            validity: settings.validity,
             admission: settings.admission,
             mqtt: settings.mqtt_listener.map(|(name, port)| {
                 let port = match port {
@@ -123,7 +123,7 @@ impl CertificateIssuer {
             request: Some(&order.request),
             authority: order.authority.as_ref(),
             site: order.site.as_deref(),
-            life: DEVICE_CERTIFICATE_VALIDITY,
+            life: order.validity.unwrap_or(self.validity.device),
         })?;
         let period = ValidityPeriod::from_certificate(&issued.certificate.der);
         let period = period.map_err(|error| IssuanceError::Failed(error.to_string()))?;
@@ -322,7 +322,7 @@ impl CertificateIssuer {
             request: request.or(request_of_key.as_ref()),
             authority: None,
             site: None,
-            life: DEVICE_CERTIFICATE_VALIDITY,
+            life: self.validity.device,
         })?;
         issued.key = key.as_ref().map(NewKey::pem);
         let signer = std::slice::from_ref(&issued.issuer);

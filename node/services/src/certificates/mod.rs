@@ -57,7 +57,7 @@ pub use self::{
     issuer::CertificateIssuer,
     parse::parse_certificate_record,
     records::{Refused, StatusChange},
-    settings::{CertificateSettings, IssuerSettings},
+    settings::{CertificateSettings, IssuerSettings, ValiditySettings},
     site_ca::{LINK_CA_PREFIX, RETIRED_CA_PREFIX},
 };
 use crate::{catalog, cluster::ClusterService};

@@ -21,6 +21,7 @@ use umbel_core::{
     },
     ids::{DeviceId, Name},
     provisioning::{self, EnrollmentAttributes, EnrollmentContext, ProvisioningDeniedError},
+    time::span_text,
 };
 use umbel_pki::SigningRequest;
 
@@ -71,6 +72,8 @@ pub enum CertificateSource {
         request: SigningRequest,
         /// The signing CA.
         authority: Option<Name>,
+        /// Overrides the configured validity. Only a user can extend it.
+        validity: Option<Duration>,
     },
     /// An issued certificate that is pending activation.
     Pending(Box<PendingCertificate>),
@@ -124,16 +127,17 @@ pub async fn enrol(
         check_not_imported(services, proof, subject, before.is_repeat).await?;
         keep_placeholder_effective(services, &before, door).await?;
         let signed = match &paper {
-            CertificateSource::New { request, authority } => {
-                let site = current.as_ref().map(|now| &now.record.attributes);
-                let site = site
-                    .and_then(|now| now.site.clone())
-                    .or_else(|| said.site.clone());
+            CertificateSource::New {
+                request,
+                authority,
+                validity,
+            } => {
                 let signing = signers.sign(SigningOrder {
                     device: device.clone(),
                     request: request.clone(),
-                    site,
+                    site: next.site,
                     authority: authority.clone(),
+                    validity: permitted_validity(services, proof, *validity)?,
                     replaces: before.certificate,
                     door,
                 });
@@ -168,6 +172,23 @@ pub async fn enrol(
         }
     }
     Err(devices::contention_problem())
+}
+
+/// Keeps the holder of a stolen certificate from renewing it for decades.
+fn permitted_validity(
+    services: &Services,
+    proof: &EnrolmentCredential,
+    requested: Option<Duration>,
+) -> Result<Option<Duration>, ServiceError> {
+    let max = services.issuer.validity.device;
+    if requested > Some(max) && !matches!(proof, EnrolmentCredential::User(_)) {
+        let detail = format!(
+            "a device can request a validity of at most {}: raise `provisioning.certificate_validity`, or use an API token",
+            span_text(max)
+        );
+        return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
+    }
+    Ok(requested)
 }
 
 /// Rejects the claim of a device that was provisioned on AWS and has not connected yet.

@@ -1,4 +1,4 @@
-//! Large JSON bodies that handlers read themselves, under a shared memory budget.
+//! Large bodies that handlers read themselves, under a shared memory budget.
 
 use std::sync::Arc;
 
@@ -61,6 +61,21 @@ impl Budget {
         (headers, body): (&HeaderMap, Body),
         max: usize,
     ) -> Result<(Value, Vec<Permit>), Problem> {
+        let (whole, room) = self.read_bytes(principal, (headers, body), max).await?;
+        let value = spawn_blocking(move || parse(&whole)).await;
+        Ok((
+            value.map_err(|_stopped| Problem::new(Kind::Stopping))??,
+            room,
+        ))
+    }
+
+    /// Like [`Self::read`], for a body of any format.
+    pub(crate) async fn read_bytes(
+        &self,
+        principal: &Principal,
+        (headers, body): (&HeaderMap, Body),
+        max: usize,
+    ) -> Result<(Vec<u8>, Vec<Permit>), Problem> {
         check_length(headers, max as u64)?;
         let caller = Requester::for_principal(principal);
         let (mut chunks, mut whole, mut room) = (body.into_data_stream(), Vec::new(), Vec::new());
@@ -74,11 +89,7 @@ impl Budget {
             }
             whole.extend_from_slice(&chunk);
         }
-        let value = spawn_blocking(move || parse(&whole)).await;
-        Ok((
-            value.map_err(|_stopped| Problem::new(Kind::Stopping))??,
-            room,
-        ))
+        Ok((whole, room))
     }
 }
 

@@ -1,4 +1,4 @@
-//! `POST /api/v1/csv-preview`: gives the console the CSV reader that the CLI uses.
+//! `POST /api/v1/csv-preview`: splits a CSV file into rows.
 
 use axum::{Extension, Json};
 use bytes::Bytes;

@@ -104,7 +104,11 @@ async fn try_sign(
     // A bootstrap client requests an ID other than its own, and may select only a device CA.
     let wish = EnrolmentRequest {
         device,
-        paper: CertificateSource::New { request, authority },
+        paper: CertificateSource::New {
+            request,
+            authority,
+            validity: None,
+        },
         said: EnrollmentAttributes::default(),
         door: "est",
     };

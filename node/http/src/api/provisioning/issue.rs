@@ -22,7 +22,7 @@ use umbel_services::{
 };
 use utoipa::ToSchema;
 
-use super::invalid_csr;
+use super::{invalid_csr, validity};
 use crate::{
     api::{
         Context,
@@ -40,6 +40,8 @@ use crate::{
 pub(crate) struct CertificateRequest {
     /// A CSR (PKCS #10, PEM). Without a CSR, Umbel generates the key.
     csr: Option<String>,
+    /// The validity of the certificate, such as `90d` or `10y`. Default: `provisioning.certificate_validity`.
+    valid_for: Option<String>,
 }
 
 /// The files and the endpoint that a device needs to connect.
@@ -106,7 +108,7 @@ impl MqttEndpoint {
 
 /// Issue a certificate for an existing device.
 ///
-/// The certificate is valid for one year. Earlier certificates of the device stay valid. The catalog must have a CA with its key.
+/// Earlier certificates of the device stay valid. The catalog must have a CA with its key.
 #[umbel_macros::route(
     post,
     path = "/api/v1/devices/{id}/certificates",
@@ -124,8 +126,9 @@ pub(crate) async fn issue(
     PathParams(DevicePath { id }): PathParams<DevicePath>,
     uri: Uri,
     headers: HeaderMap,
-    JsonBody(CertificateRequest { csr }): JsonBody<CertificateRequest>,
+    JsonBody(CertificateRequest { csr, valid_for }): JsonBody<CertificateRequest>,
 ) -> Result<Response, Problem> {
+    let validity = validity("#/valid_for", valid_for.as_deref())?;
     let signers = &context.services.issuer;
     let device = context.services.devices.get(&id).await?;
     let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
@@ -148,6 +151,7 @@ pub(crate) async fn issue(
         paper: CertificateSource::New {
             request,
             authority: None,
+            validity,
         },
         said: EnrollmentAttributes::default(),
         door: EnrolmentMethod::Register.as_str(),

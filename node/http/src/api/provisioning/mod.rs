@@ -9,6 +9,9 @@ pub(super) mod log;
 mod model;
 pub(super) mod register;
 
+use std::time::Duration;
+
+use umbel_core::certificates::parse_validity;
 use umbel_pki::{CsrError, SigningRequest};
 use umbel_services::provisioning::enrolment::EnrolmentCredential;
 
@@ -37,4 +40,10 @@ fn csr_from_handshake(proof: &EnrolmentCredential) -> Result<SigningRequest, Pro
 
 fn invalid_csr(error: &CsrError) -> Problem {
     Problem::invalid("#/csr", "invalid", error.to_string())
+}
+
+/// Parses the option `valid_for`.
+pub(super) fn validity(pointer: &str, text: Option<&str>) -> Result<Option<Duration>, Problem> {
+    let parsed = text.map(parse_validity).transpose();
+    parsed.map_err(|detail| Problem::invalid(pointer, "invalid", detail))
 }

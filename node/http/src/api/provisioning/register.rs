@@ -24,11 +24,12 @@ use umbel_services::{
 };
 use utoipa::ToSchema;
 
-use super::{attempt::EnrolmentContext, csr_from_handshake, invalid_csr};
+use super::{attempt::EnrolmentContext, csr_from_handshake, invalid_csr, validity};
 use crate::{
     api::{
         Context, body, configurations,
         devices::{self, model::Registration},
+        input::Parameters,
         openapi::problems::ChangeErrors,
         shadows,
     },
@@ -52,6 +53,14 @@ pub(crate) struct RegistrationRequest {
     #[serde(default)]
     #[schema(required = false)]
     location: Place,
+}
+
+#[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+struct RegisterParams {
+    /// The validity of the certificate, such as `90d` or `10y`. Default: `provisioning.certificate_validity`, which only a user or
+    /// a token can exceed.
+    valid_for: Option<String>,
 }
 
 /// The location that a device reports.
@@ -120,6 +129,7 @@ pub(crate) struct Endpoints {
     audit = AuditRule::Provisioning(EnrolmentMethod::Register),
     operation_id = "registerDevice",
     tag = "devices",
+    params(RegisterParams),
     request_body = RegistrationRequest,
     responses(
         (status = 200, description = "Renewed. The old certificate is valid until the new one is first used", body = Provisioned),
@@ -131,22 +141,26 @@ pub(crate) struct Endpoints {
 pub(crate) async fn register(
     mut visit: EnrolmentContext,
     scope: Scope,
+    parameters: Parameters,
     headers: HeaderMap,
     body: Bytes,
 ) -> Response {
     let body = crate::api::faces::wire::strip_envelope(body);
-    let outcome = provision(&mut visit, scope, headers, body).await;
+    let outcome = provision(&mut visit, scope, &parameters, headers, body).await;
     visit.finish(outcome)
 }
 
 async fn provision(
     visit: &mut EnrolmentContext,
     scope: Scope,
+    parameters: &Parameters,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
     let proof = visit.authenticate(&scope)?;
     let context = &visit.context;
+    parameters.reject_repeats()?;
+    let query: RegisterParams = parameters.parse()?;
     let newcomer: RegistrationRequest = body::parse_body(&headers, &body)?;
     let device = DeviceId::parse(&newcomer.device_id)
         .map_err(|error| Problem::invalid("#/device_id", "invalid", error.to_string()))?;
@@ -160,6 +174,7 @@ async fn provision(
         paper: CertificateSource::New {
             request,
             authority: None,
+            validity: validity("query:valid_for", query.valid_for.as_deref())?,
         },
         said: requested_attributes(&newcomer)?,
         door: "register",

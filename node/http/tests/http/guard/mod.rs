@@ -1,6 +1,7 @@
 //! Tests of authentication and authorization.
 
 mod console;
+mod device_import;
 mod fixture;
 mod heartbeats;
 

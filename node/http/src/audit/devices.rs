@@ -1,0 +1,74 @@
+//! Audit entries for each device that an import changes after its request has ended.
+
+use std::sync::Arc;
+
+use axum::{extract::Request, http::StatusCode};
+use umbel_core::audit::Entry;
+use umbel_services::{device_import::DeviceChange, error::ServiceError};
+
+use super::{Audit, action::AuditAction, caller_entry};
+
+/// A request extension that writes entries with the caller and the ID of its request.
+#[derive(Clone)]
+pub(crate) struct DeviceAudit {
+    audit: Arc<Audit>,
+    template: Entry,
+    payer: Option<Arc<str>>,
+}
+
+impl DeviceAudit {
+    pub(super) fn attach(
+        audit: &Arc<Audit>,
+        request: &mut Request,
+        action: &AuditAction,
+        payer: Option<&Arc<str>>,
+    ) {
+        if action.kind == "device-import" {
+            let extension = Self {
+                audit: Arc::clone(audit),
+                template: caller_entry(request),
+                payer: payer.cloned(),
+            };
+            request.extensions_mut().insert(extension);
+        }
+    }
+
+    pub(crate) fn check_quota(&self) -> Result<(), ServiceError> {
+        self.payer
+            .iter()
+            .try_for_each(|payer| self.audit.rate.check(payer))
+    }
+
+    pub(crate) async fn write(&self, changes: Vec<DeviceChange>) {
+        let entries: Vec<_> = changes
+            .into_iter()
+            .map(|change| self.entry(change))
+            .collect();
+        if let Some(payer) = &self.payer {
+            self.audit
+                .rate
+                .charge(payer, entries.iter().map(Entry::estimated_bytes).sum());
+        }
+        self.audit.journal.write_all(&entries).await;
+    }
+
+    fn entry(&self, change: DeviceChange) -> Entry {
+        let status = if change.verb == "change" {
+            StatusCode::OK
+        } else {
+            StatusCode::CREATED
+        };
+        let entry = Entry {
+            stamp: self.audit.journal.stamp(),
+            verb: change.verb.to_owned(),
+            kind: "device".to_owned(),
+            name: Some(change.device.to_string()),
+            device: Some(change.device.into()),
+            status: status.as_u16(),
+            before: change.difference.before,
+            after: change.difference.after,
+            ..self.template.clone()
+        };
+        entry.bounded()
+    }
+}

@@ -1,0 +1,213 @@
+//! Device imports, as a caller with a token runs them.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+use umbel_core::access::Permissions;
+use umbel_pki::Signer;
+use umbel_services::device_import::{DeviceImportState, ImportStore};
+
+use super::{
+    fixture::{SecureApi, hq_operator, role},
+    send_request,
+};
+use crate::{
+    node::{NOW, TIMEOUT},
+    support::TestResponse,
+};
+
+struct User<'a> {
+    api: &'a SecureApi,
+    authorization: String,
+}
+
+impl<'a> User<'a> {
+    fn new(api: &'a SecureApi, name: &str, rights: Permissions) -> Self {
+        let (_, authorization) = api.people.token(name, rights);
+        Self { api, authorization }
+    }
+
+    async fn send(&self, method: &str, path: &str, body: &str) -> TestResponse {
+        let content_type = if body.starts_with('{') {
+            "application/json"
+        } else {
+            "text/csv"
+        };
+        let headers = [
+            ("authorization", self.authorization.as_str()),
+            ("content-type", content_type),
+        ];
+        send_request(self.api, method, &format!("/api/v1/{path}"), &headers, body).await
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        let response = self.send("GET", path, "").await;
+        assert_eq!(response.status, 200, "{response:?}");
+        response.json()
+    }
+
+    /// Returns the path of the import.
+    async fn start(&self, query: &str, file: &str) -> String {
+        let response = self
+            .send("POST", &format!("device-imports?{query}"), file)
+            .await;
+        assert_eq!(response.status, 202, "{response:?}");
+        response.header("location").replace("/api/v1/", "")
+    }
+
+    async fn wait(&self, path: &str) -> Value {
+        let ended = async {
+            loop {
+                let import = self.get(path).await;
+                if import["state"] != "running" && import["state"] != "canceling" {
+                    return import;
+                }
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        timeout(TIMEOUT, ended).await.expect("the import ends")
+    }
+
+    async fn counts(&self, query: &str, file: &str) -> Value {
+        let path = self.start(query, file).await;
+        self.wait(&path).await["counts"].take()
+    }
+
+    async fn create_ca(&self) {
+        let ca = Signer::create("devices", NOW).expect("a CA");
+        let body = json!({"spec": {"certificate": ca.certificate().pem, "key": ca.key()}});
+        let response = self
+            .send("PUT", "authorities/devices", &body.to_string())
+            .await;
+        assert!(response.status < 300, "{response:?}");
+    }
+}
+
+fn numbered(prefix: &str, count: usize) -> String {
+    let rows: Vec<_> = (0..count)
+        .map(|number| format!("{prefix}{number}"))
+        .collect();
+    format!("id\n{}", rows.join("\n"))
+}
+
+#[tokio::test]
+async fn an_import_does_what_its_preview_shows_and_can_be_repeated() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    api.node
+        .add_device("old", r#"{"type":"door","site":"plant"}"#)
+        .await;
+    let file = "id,type,site\nold,,hq\nbad,\"door,hq\nnew,lamp,hq\n";
+    let expected =
+        json!({"created": 1, "updated": 1, "unchanged": 0, "failed": 1, "certificates": 0});
+
+    let preview = admin.send("POST", "device-import-preview", file).await;
+    assert_eq!(preview.json()["counts"], expected);
+    let path = admin.start("", file).await;
+    assert_eq!(admin.wait(&path).await["counts"], expected);
+    assert_eq!(
+        admin.get(&format!("{path}/failures")).await["items"][0]["line"],
+        3
+    );
+    let old = admin.get("devices/old").await;
+    assert_eq!([&old["type"], &old["site"]], ["door", "hq"]);
+
+    assert_eq!(admin.counts("", file).await["unchanged"], 2);
+    let audit = admin.get("audit?device=old").await;
+    assert_eq!(audit["items"].as_array().unwrap().len(), 1, "{audit}");
+    assert_eq!(audit["items"][0]["by"], "token:admin");
+}
+
+#[tokio::test]
+async fn keys_are_stored_encrypted_for_their_owner_until_deleted() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    let anna = User::new(&api, "anna", role("operator"));
+    let path = anna
+        .start(
+            "certificates=missing&valid_for=2d",
+            "id,site\na,hq\nb,plant",
+        )
+        .await;
+    anna.wait(&path).await;
+
+    let download = format!("{path}/certificates");
+    let first = anna.get(&download).await["items"][0].take();
+    assert!(first["private_key"].to_string().contains("PRIVATE KEY"));
+    assert!(first["expires_at"].to_string().contains("2026-11-22"));
+    let values = api.node.services.fleet.kv().unwrap();
+    let key = format!("{download}/0").replace("imports", "import");
+    let stored = Box::pin(values.get(&key)).await.unwrap();
+    assert!(!stored.unwrap().contains("PRIVATE KEY"));
+    assert_eq!(admin.send("GET", &download, "").await.status, 404);
+
+    let anna = User::new(&api, "anna", hq_operator());
+    assert_eq!(anna.get(&download).await["withheld"], 1);
+    assert_eq!(anna.send("DELETE", &path, "").await.status, 204);
+    assert_eq!(Box::pin(values.get(&key)).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn a_repeated_import_issues_only_certificates_whose_keys_were_not_stored() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    for (query, issued) in [
+        ("certificates=missing", 2),
+        ("certificates=missing", 0),
+        ("certificates=all", 2),
+    ] {
+        assert_eq!(
+            admin.counts(query, "id\na\nb").await["certificates"],
+            issued
+        );
+    }
+
+    // A node that dies after signing leaves a certificate without this marker.
+    admin
+        .send("PATCH", "devices/a", r#"{"attributes":{"enrolment":null}}"#)
+        .await;
+    assert_eq!(
+        admin.counts("certificates=missing", "id\na\nb").await["certificates"],
+        1
+    );
+}
+
+#[tokio::test]
+async fn an_import_ends_when_it_is_canceled_or_its_token_is_revoked() {
+    let api = SecureApi::new().await;
+    let anna = User::new(&api, "anna", role("operator"));
+    let file = numbered("meter-", 20_000);
+    let path = anna.start("", &file).await;
+    anna.send("POST", &format!("{path}/cancel"), "{}").await;
+    assert_eq!(anna.wait(&path).await["state"], "canceled");
+
+    anna.start("", &file).await;
+    api.people.revoke("anna");
+    let store = ImportStore::new(&api.node.services, "token:anna");
+    let ended = async {
+        while store.list().await.unwrap()[0].state != DeviceImportState::Interrupted {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, ended).await.unwrap();
+    assert!(store.list().await.unwrap()[0].counts.created < 20_000);
+}
+
+#[tokio::test]
+async fn every_failed_row_is_listed_across_pages() {
+    let api = SecureApi::new().await;
+    let anna = User::new(&api, "anna", role("operator"));
+    let path = anna.start("", &numbered("bad id ", 1100)).await;
+    anna.wait(&path).await;
+
+    let first = anna.get(&format!("{path}/failures")).await;
+    let cursor = first["next"].as_str().unwrap();
+    let second = anna.get(&format!("{path}/failures?cursor={cursor}")).await;
+    let rows = [&first, &second]
+        .into_iter()
+        .flat_map(|page| page["items"].as_array().unwrap());
+    assert!(rows.map(|row| row["line"].as_u64().unwrap()).eq(2..=1101));
+}

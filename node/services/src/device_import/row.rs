@@ -1,0 +1,340 @@
+//! Plans and applies one row, with the checks of the single-device API.
+
+use std::sync::{Arc, OnceLock};
+
+use futures_util::{FutureExt as _, future::try_join_all};
+use serde_json::json;
+use tokio::sync::Mutex;
+use umbel_actors::{DeviceView, EditError, ports::BoxFuture};
+use umbel_core::{
+    access::{Area, Permissions, Verb},
+    audit::{Difference, difference},
+    certificates::Status,
+    device::{Attributes, ENROLLMENT_ATTRIBUTE, enrolled_with, enrollment_marker},
+    device_import::{DeviceRow, ValidRow},
+    ids::DeviceId,
+    json::members,
+};
+use umbel_pki::{SigningRequest, certificate_id};
+
+use super::{
+    CertificateMode, DeviceChange, DeviceImportCertificate, DeviceImportRowStatus as RowStatus,
+    ImportOptions, concurrent_write, describe, internal, is_outage, retry, run::BATCH_ROWS,
+};
+use crate::{
+    Services,
+    access::{Grantor, Scope},
+    certificates::{EnrolmentMethod, IssuanceError, SigningOrder},
+    devices::{as_patch, ensure_listed, is_race, validate_attributes},
+    error::{Kind, ServiceError},
+};
+
+/// The origin of the certificates, and the method in the provisioning log.
+const ORIGIN: &str = "device-import";
+
+/// The authorized effect of a row.
+#[derive(Clone)]
+pub(super) struct Plan {
+    pub(super) status: RowStatus,
+    pub(super) difference: Difference,
+    pub(super) needs_certificate: bool,
+    /// `None` if the device does not exist.
+    revision: Option<u64>,
+    site: Option<String>,
+    csr: Option<SigningRequest>,
+}
+
+/// The effects of a row. A row that failed at its certificate has still changed its device.
+#[derive(Default)]
+pub(super) struct Effects {
+    pub(super) changes: Vec<DeviceChange>,
+    pub(super) certificate: Option<DeviceImportCertificate>,
+}
+
+pub(super) struct RowImporter<'a> {
+    services: &'a Services,
+    rights: Arc<Permissions>,
+    options: ImportOptions,
+    /// Keeps a batch from filling the queue for RSA keys, which other clients share.
+    key_generation: Mutex<()>,
+}
+
+fn invalid(detail: impl Into<String>) -> ServiceError {
+    ServiceError::new(Kind::InvalidRequest).with_detail(detail)
+}
+
+fn content(row: &DeviceRow) -> Result<&ValidRow, ServiceError> {
+    row.content.as_ref().map_err(invalid)
+}
+
+impl<'a> RowImporter<'a> {
+    pub(super) fn new(
+        services: &'a Services,
+        rights: Arc<Permissions>,
+        options: ImportOptions,
+    ) -> Self {
+        Self {
+            services,
+            rights,
+            options,
+            key_generation: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn preview(&self, row: &DeviceRow) -> Result<Plan, ServiceError> {
+        let row = content(row)?;
+        retry(|| self.plan(row).boxed()).await
+    }
+
+    pub(super) async fn apply(
+        &self,
+        row: &DeviceRow,
+        effects: &mut Effects,
+    ) -> Result<RowStatus, ServiceError> {
+        let row = content(row)?;
+        let uncertain = OnceLock::new();
+        let plan = retry(|| self.write(row, &uncertain).boxed()).await?;
+        let change = |verb, difference| DeviceChange {
+            device: row.device.clone(),
+            verb,
+            difference,
+        };
+        match plan.status {
+            RowStatus::Created => effects
+                .changes
+                .push(change("create", plan.difference.clone())),
+            RowStatus::Updated => effects
+                .changes
+                .push(change("change", plan.difference.clone())),
+            RowStatus::Unchanged | RowStatus::Failed => {},
+        }
+
+        if plan.needs_certificate {
+            let issued = retry(|| self.issue(&row.device, &plan).boxed()).await;
+            let issued = issued.map_err(|error| {
+                let detail = format!(
+                    "the device is saved, but got no certificate: {}",
+                    describe(&error)
+                );
+                error.with_detail(detail)
+            })?;
+            let after = Some(json!({ "door": ORIGIN, "certificate": issued.id }).to_string());
+            effects.changes.push(change(
+                EnrolmentMethod::Register.verb(),
+                Difference {
+                    before: None,
+                    after,
+                },
+            ));
+            effects.certificate = Some(issued);
+        }
+        Ok(plan.status)
+    }
+
+    async fn plan(&self, row: &ValidRow) -> Result<Plan, ServiceError> {
+        let stored = self.services.devices.get(&row.device).await?;
+        let current = stored.as_ref();
+        let scope = Scope(self.rights.scope(Area::Devices, Verb::Write));
+        if current.is_some_and(|device| !scope.contains(device)) {
+            return Err(invalid("this ID is not available within your device scope"));
+        }
+
+        let before = current
+            .map(|device| device.record.attributes.clone())
+            .unwrap_or_default();
+        let next = before
+            .patched(&row.patch)
+            .map_err(|error| invalid(error.to_string()))?;
+        let grantor = Grantor::new(self.services, &self.rights);
+        Box::pin(grantor.check_record(&row.device, current, &next)).await?;
+        validate_attributes(self.services, &before, &next)?;
+
+        let needs_certificate = match self.options.certificates {
+            CertificateMode::None => false,
+            CertificateMode::Missing => !self.has_certificate(&row.device, current).await?,
+            CertificateMode::All => true,
+        };
+        if needs_certificate {
+            grantor.check_certificate((&row.device, current), &next, &[])?;
+            self.services
+                .issuer
+                .signers
+                .check_ca(next.site.as_deref())
+                .map_err(IssuanceError::from)?;
+        }
+        let csr = row.csr.as_ref().filter(|_| needs_certificate);
+        let csr = csr
+            .map(|csr| SigningRequest::read(csr.as_bytes()))
+            .transpose();
+
+        let status = match current.filter(|device| device.record.listed) {
+            None => RowStatus::Created,
+            Some(_) if before == next => RowStatus::Unchanged,
+            Some(_) => RowStatus::Updated,
+        };
+        let fields = |attributes: &Attributes| {
+            members(&as_patch(attributes).to_string()).unwrap_or_default()
+        };
+        Ok(Plan {
+            status,
+            difference: difference(&fields(&before), &fields(&next)),
+            needs_certificate,
+            revision: current.map(|device| device.record.revision),
+            site: next.site,
+            csr: csr.map_err(|error| invalid(format!("csr: {error}")))?,
+        })
+    }
+
+    /// The certificate of an import counts only after [`mark_enrolled`]. Until then, its key may be lost.
+    async fn has_certificate(
+        &self,
+        id: &DeviceId,
+        current: Option<&DeviceView>,
+    ) -> Result<bool, ServiceError> {
+        let Some(device) = current else {
+            return Ok(false);
+        };
+        let certificates = Box::pin(self.services.fleet.certificates_of(id)).await?;
+        let now = self.services.clock.wall();
+        Ok(certificates.iter().any(|certificate| {
+            certificate.status == Status::Active
+                && certificate.not_after > now
+                && (certificate.origin != ORIGIN
+                    || enrolled_with(&device.record, &certificate.id.to_string()))
+        }))
+    }
+
+    /// `uncertain` keeps the plan of an attempt with an unknown outcome, which a retry would find unchanged.
+    async fn write(
+        &self,
+        row: &ValidRow,
+        uncertain: &OnceLock<Plan>,
+    ) -> Result<Plan, ServiceError> {
+        let plan = Box::pin(self.plan(row)).await?;
+        if plan.status == RowStatus::Unchanged {
+            return Ok(uncertain.get().cloned().unwrap_or(plan));
+        }
+
+        let devices = &self.services.devices;
+        let written = if plan.revision.is_some() {
+            let patched = devices
+                .patch(&row.device, row.patch.clone(), plan.revision)
+                .await;
+            ensure_listed(self.services, &row.device, patched).await
+        } else {
+            devices.create(&row.device, row.patch.clone()).await
+        };
+        match written {
+            Ok(_) => Ok(plan),
+            Err(error) if is_race(&error) => Err(concurrent_write()),
+            Err(error) => {
+                if matches!(error, EditError::Refused(_)) {
+                    uncertain.get_or_init(|| plan);
+                }
+                Err(error.into())
+            },
+        }
+    }
+
+    async fn issue(
+        &self,
+        device: &DeviceId,
+        plan: &Plan,
+    ) -> Result<DeviceImportCertificate, ServiceError> {
+        let issuer = &self.services.issuer;
+        let (request, private_key) = if let Some(csr) = &plan.csr {
+            (csr.clone(), None)
+        } else {
+            let _guard = self.key_generation.lock().await;
+            let key = issuer.new_key(plan.site.as_deref()).await?;
+            (key.signing_request().map_err(internal)?, Some(key.pem()))
+        };
+
+        let order = SigningOrder {
+            device: device.clone(),
+            request,
+            site: plan.site.clone(),
+            authority: None,
+            validity: self.options.validity,
+            replaces: None,
+            door: ORIGIN,
+        };
+        let signed = issuer.sign(order).await?;
+        Ok(DeviceImportCertificate {
+            device: device.to_string(),
+            id: certificate_id(&signed.der).to_string(),
+            certificate: signed.pem,
+            private_key,
+            expires_at: signed.ends_at.into(),
+        })
+    }
+}
+
+/// Records that a device's key is stored. This also keeps a bootstrap certificate from claiming the ID.
+pub(super) async fn mark_enrolled(
+    services: &Services,
+    certificate: &DeviceImportCertificate,
+) -> Result<(), ServiceError> {
+    let device = &DeviceId::parse(&certificate.device).map_err(internal)?;
+    let marker = enrollment_marker(services.clock.wall(), &certificate.id);
+    let patch = &json!({ "attributes": { ENROLLMENT_ATTRIBUTE: marker } }).to_string();
+    let write = move || {
+        async move {
+            services
+                .devices
+                .patch(device, patch.clone().into(), None)
+                .await
+                .map_err(ServiceError::from)
+        }
+        .boxed()
+    };
+    match retry(write).await {
+        Ok(_) => Ok(()),
+        Err(error) if is_outage(&error) => Err(error),
+        Err(error) => {
+            tracing::warn!(%device, error = describe(&error), "cannot record that an imported device has its certificate");
+            Ok(())
+        },
+    }
+}
+
+/// Keeps the certificates that the caller could issue now. Permissions can shrink after an import.
+pub fn retain_permitted<'a>(
+    services: &'a Services,
+    rights: &'a Permissions,
+    certificates: &'a mut Vec<DeviceImportCertificate>,
+) -> BoxFuture<'a, Result<(), ServiceError>> {
+    Box::pin(async move {
+        if rights.manages_all_devices() {
+            return Ok(());
+        }
+        let mut permitted = Vec::new();
+        for batch in certificates.chunks(BATCH_ROWS) {
+            let checks: Vec<_> = batch
+                .iter()
+                .map(|certificate| may_issue(services, rights, &certificate.device).boxed())
+                .collect();
+            permitted.extend(try_join_all(checks).boxed().await?);
+        }
+        let mut permitted = permitted.into_iter();
+        certificates.retain(|_| permitted.next() == Some(true));
+        Ok(())
+    })
+}
+
+async fn may_issue(
+    services: &Services,
+    rights: &Permissions,
+    id: &str,
+) -> Result<bool, ServiceError> {
+    let id = DeviceId::parse(id).map_err(internal)?;
+    let Some(device) = services.devices.get(&id).await? else {
+        return Ok(false);
+    };
+    let grant = Grantor::new(services, rights).check_certificate(
+        (&id, Some(&device)),
+        &device.record.attributes,
+        &[],
+    );
+    Ok(grant.is_ok() && Scope(rights.scope(Area::Devices, Verb::Write)).contains(&device))
+}

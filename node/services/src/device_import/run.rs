@@ -1,0 +1,241 @@
+//! Previews and runs an import in batches.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{
+    FutureExt as _,
+    future::{join_all, try_join_all},
+};
+use tokio::{task::yield_now, time::sleep};
+use umbel_actors::{caller::RequestContext, ports::BoxFuture};
+use umbel_core::{
+    access::Permissions,
+    device_import::{DeviceFile, DeviceRow},
+};
+
+use super::{
+    CertificateMode, DeviceImport, DeviceImportCounts, DeviceImportPreview, DeviceImportRow,
+    DeviceImportRowStatus as RowStatus, DeviceImportState as State, ImportCaller, ImportOptions,
+    ImportStore, describe, is_outage, retry,
+    row::{Effects, RowImporter, mark_enrolled},
+    store::Record,
+};
+use crate::{
+    Services,
+    certificates::IssuanceError,
+    error::{Kind, ServiceError},
+};
+
+/// Rows in flight. Their RSA keys and certificates must fit one log entry.
+pub(super) const BATCH_ROWS: usize = 128;
+const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+const PREVIEW_FAILURES_MAX: usize = 1000;
+const PREVIEW_CHANGES_MAX: usize = 100;
+
+/// Runs every check of an import, and changes nothing.
+pub fn preview(
+    services: &Services,
+    rights: Arc<Permissions>,
+    mut file: DeviceFile,
+    options: ImportOptions,
+) -> BoxFuture<'_, Result<DeviceImportPreview, ServiceError>> {
+    Box::pin(async move {
+        require_ca(services, options)?;
+        let importer = RowImporter::new(services, rights, options);
+        let mut counts = DeviceImportCounts::default();
+        let mut rows = Vec::new();
+        while let Some(batch) = next_batch(&mut file).await {
+            let plans: Vec<_> = batch
+                .iter()
+                .map(|row| importer.preview(row).boxed())
+                .collect();
+            let plans = join_all(plans).await;
+
+            for (row, plan) in batch.into_iter().zip(plans) {
+                let row = match plan {
+                    Ok(plan) => {
+                        counts.certificates += usize::from(plan.needs_certificate);
+                        report(row, plan.status, plan.difference.after.unwrap_or_default())
+                    },
+                    Err(error) if is_outage(&error) => return Err(error),
+                    Err(error) => report(row, RowStatus::Failed, describe(&error)),
+                };
+                counts.add_row(row.status);
+                let is_listed = match row.status {
+                    RowStatus::Failed => counts.failed <= PREVIEW_FAILURES_MAX,
+                    RowStatus::Created => counts.created <= PREVIEW_CHANGES_MAX,
+                    RowStatus::Updated => counts.updated <= PREVIEW_CHANGES_MAX,
+                    RowStatus::Unchanged => false,
+                };
+                rows.extend(is_listed.then_some(row));
+            }
+        }
+        Ok(DeviceImportPreview {
+            total: file.total,
+            counts,
+            notes: file.notes,
+            rows,
+        })
+    })
+}
+
+/// Starts an import, which continues after the request has ended.
+pub fn start(
+    store: ImportStore,
+    caller: Box<dyn ImportCaller>,
+    file: DeviceFile,
+    options: ImportOptions,
+) -> BoxFuture<'static, Result<DeviceImport, ServiceError>> {
+    Box::pin(async move {
+        require_ca(&store.services, options)?;
+        let record = store.create(file.total).await?;
+        let import = record.import.clone();
+
+        let job = Job {
+            store,
+            caller,
+            options,
+        };
+        // After a panic, the lease expires and the import shows as interrupted.
+        drop(tokio::spawn(
+            RequestContext::current().scope(job.run(file, record).boxed()),
+        ));
+        Ok(import)
+    })
+}
+
+/// Reports a cluster without any CA once, instead of for each row.
+fn require_ca(services: &Services, options: ImportOptions) -> Result<(), IssuanceError> {
+    let signers = &services.issuer.signers;
+    if options.certificates != CertificateMode::None && signers.catalog_cas().is_empty() {
+        signers.check_ca(None)?;
+    }
+    Ok(())
+}
+
+async fn next_batch(file: &mut DeviceFile) -> Option<Vec<DeviceRow>> {
+    // Invalid rows and local reads never suspend the task.
+    yield_now().await;
+    let batch: Vec<_> = file.by_ref().take(BATCH_ROWS).collect();
+    (!batch.is_empty()).then_some(batch)
+}
+
+fn report(row: DeviceRow, status: RowStatus, detail: String) -> DeviceImportRow {
+    DeviceImportRow {
+        line: row.line,
+        id: row.id,
+        status,
+        detail,
+    }
+}
+
+struct Job {
+    store: ImportStore,
+    caller: Box<dyn ImportCaller>,
+    options: ImportOptions,
+}
+
+impl Job {
+    async fn run(self, file: DeviceFile, mut record: Record) {
+        let id = record.import.id.clone();
+        let outcome = tokio::select! {
+            outcome = self.import_all(file, &mut record).boxed() => outcome,
+            error = self.keep_lease(&id).boxed() => Err(error),
+        };
+        self.finish(record, outcome).await;
+    }
+
+    async fn finish(&self, mut record: Record, outcome: Result<State, ServiceError>) {
+        let id = record.import.id.clone();
+        record.import.state = outcome.unwrap_or_else(|error| {
+            let reason = describe(&error);
+            tracing::warn!(import = %id, %reason, "a device import was interrupted");
+            record.import.reason = Some(reason);
+            State::Interrupted
+        });
+        if let Err(error) = self.store.save(&mut record).await {
+            tracing::warn!(import = %id, error = describe(&error), "cannot store the result of a device import");
+        }
+    }
+
+    /// A batch of RSA keys can take longer than the lease. Returns only if the import is gone.
+    async fn keep_lease(&self, id: &str) -> ServiceError {
+        loop {
+            sleep(LEASE_RENEWAL_INTERVAL).await;
+            if let Err(error) = self.store.renew_lease(id).await
+                && error.kind == Kind::NotFound
+            {
+                return error;
+            }
+        }
+    }
+
+    /// Returns the final state.
+    async fn import_all(
+        &self,
+        mut file: DeviceFile,
+        record: &mut Record,
+    ) -> Result<State, ServiceError> {
+        while let Some(batch) = next_batch(&mut file).await {
+            match record.import.state {
+                State::Running => self.import_batch(batch, record).boxed().await?,
+                State::Canceling => return Ok(State::Canceled),
+                ended @ (State::Completed | State::Canceled | State::Interrupted) => {
+                    return Ok(ended);
+                },
+            }
+        }
+        record.import.reason = None;
+        Ok(State::Completed)
+    }
+
+    async fn import_batch(
+        &self,
+        batch: Vec<DeviceRow>,
+        record: &mut Record,
+    ) -> Result<(), ServiceError> {
+        let services = self.store.services.as_ref();
+        let rights = retry(|| self.caller.authorize()).await?;
+        let importer = RowImporter::new(services, rights, self.options);
+        let mut effects: Vec<_> = batch.iter().map(|_| Effects::default()).collect();
+        let writes: Vec<_> = batch
+            .iter()
+            .zip(&mut effects)
+            .map(|(row, effects)| importer.apply(row, effects).boxed())
+            .collect();
+        let results = join_all(writes).await;
+
+        let mut failures = Vec::new();
+        let mut outage = None;
+        for (row, result) in batch.into_iter().zip(results) {
+            let status = result.unwrap_or_else(|error| {
+                failures.push(report(row, RowStatus::Failed, describe(&error)));
+                if is_outage(&error) {
+                    outage = Some(error);
+                }
+                RowStatus::Failed
+            });
+            record.import.counts.add_row(status);
+        }
+
+        let certificates: Vec<_> = effects
+            .iter_mut()
+            .filter_map(|effects| effects.certificate.take())
+            .collect();
+        let changes = effects
+            .into_iter()
+            .flat_map(|effects| effects.changes)
+            .collect();
+        self.caller.audit(changes).await;
+        self.store.append(record, &failures, &certificates).await?;
+        self.store.save(record).await?;
+
+        // The keys can be downloaded now, so a repeated import may skip these devices.
+        let markers: Vec<_> = certificates
+            .iter()
+            .map(|certificate| mark_enrolled(services, certificate).boxed())
+            .collect();
+        try_join_all(markers).boxed().await?;
+        outage.map_or(Ok(()), Err)
+    }
+}
