@@ -20,6 +20,7 @@ mod ctl;
 mod ctl_manage;
 mod deploy;
 mod device;
+mod device_import;
 mod disk;
 mod downloads;
 mod enrolment;

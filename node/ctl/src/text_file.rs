@@ -1,7 +1,7 @@
 //! Reads text files in the encodings that editors and spreadsheets use.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read},
     path::Path,
 };
@@ -17,4 +17,14 @@ pub fn read_from(mut source: impl Read) -> io::Result<String> {
     source.read_to_end(&mut bytes)?;
     let text = umbel_core::text::decode(&bytes).map_err(io::Error::other)?;
     Ok(text.into_owned())
+}
+
+/// Reads a file without decoding it, or standard input for `-`.
+pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
+    if path != Path::new("-") {
+        return fs::read(path);
+    }
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes)?;
+    Ok(bytes)
 }

@@ -39,6 +39,7 @@ mod lists;
 mod pagination;
 pub mod profiles;
 pub mod provisioning;
+mod retry;
 mod rollouts;
 mod rules;
 mod shadow_history;

@@ -5,9 +5,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
-    io::{self, Read as _},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail};
@@ -19,15 +18,21 @@ use tokio::task::spawn_blocking;
 use umbel_core::{certificates::KeyKind, ids::DeviceId};
 use umbel_pki::{DeviceKey, SigningRequest};
 
-use super::device_list::{self, Row};
+use super::{
+    credentials::validity_query,
+    device_list::{self, Row},
+};
 use crate::{
     commands::{
         client::{Client, Method},
         connection::Connection,
+        failure::CommandError,
+        retry::{is_throttled, retry},
     },
     output::print_line,
     ownership::{Reader, create_folder, grant_read},
     progress::Progress,
+    text_file,
 };
 
 /// Maximum number of requests in flight. A node signs hundreds per second and must still serve its
@@ -38,6 +43,7 @@ const ISSUE_CONCURRENCY: usize = 32;
 struct ValidRow {
     device: DeviceId,
     csr: Option<String>,
+    patch: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -53,11 +59,12 @@ struct RowOutcome {
     error: Option<String>,
 }
 
-/// Key generation options for rows without a CSR.
+/// Options of the keys and certificates.
 pub(super) struct KeyOptions {
     /// Output directory for keys and certificates.
     pub(super) out: PathBuf,
     pub(super) key_type: KeyKind,
+    pub(super) valid_for: Option<Duration>,
 }
 
 /// Issues certificates for the devices listed in a file, or on standard input for `-`.
@@ -67,7 +74,8 @@ pub(super) async fn issue(
     connection: &Connection,
     is_dry: bool,
 ) -> Result<()> {
-    let rows = read_file(list).and_then(|bytes| parse_rows(&bytes));
+    let bytes = text_file::read_bytes(list).map_err(anyhow::Error::from);
+    let rows = bytes.and_then(|bytes| parse_rows(&bytes));
     let rows = rows.with_context(|| list.display().to_string())?;
     let client = Client::from_args(connection)?;
     // Report an authentication or connection error once, not for each row.
@@ -125,15 +133,6 @@ fn outcome(
 
 type ParsedRow = Result<ValidRow, (Option<String>, anyhow::Error)>;
 
-fn read_file(path: &Path) -> Result<Vec<u8>> {
-    if path != Path::new("-") {
-        return Ok(fs::read(path)?);
-    }
-    let mut bytes = Vec::new();
-    io::stdin().read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
 /// The checked rows of a list, with their line numbers.
 fn parse_rows(bytes: &[u8]) -> Result<Vec<(usize, ParsedRow)>> {
     let mut seen = BTreeSet::new();
@@ -165,15 +164,29 @@ fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<ValidRow> {
         bail!("the device is in the list twice");
     }
     let csr = row.csr;
-    Ok(ValidRow { device, csr })
+    let patch = row.patch.transpose().map_err(anyhow::Error::msg)?;
+    Ok(ValidRow { device, csr, patch })
 }
 
 async fn issue_one(
     client: &Client,
-    ValidRow { device, csr }: ValidRow,
-    KeyOptions { out, key_type }: &KeyOptions,
+    ValidRow {
+        device,
+        csr,
+        patch: fields,
+    }: ValidRow,
+    KeyOptions {
+        out,
+        key_type,
+        valid_for,
+    }: &KeyOptions,
     is_dry: bool,
 ) -> Result<(&'static str, Option<PathBuf>)> {
+    // The record comes first, because its site selects the CA and brings the device into the caller's scope.
+    if let Some(fields) = fields.filter(|_| !is_dry) {
+        retry(is_throttled, || save_record(client, &device, &fields)).await?;
+    }
+
     let path = out.join(format!("{device}.pem"));
     if path.exists() {
         return Ok(("exists", Some(path)));
@@ -191,8 +204,9 @@ async fn issue_one(
     };
     let body = json!({ "device_id": device.as_str(), "csr": csr }).to_string();
     let registered = ["api", "v1", "devices", "register"];
-    let answer = client.send(Method::POST, &registered, &[], Some(body), None);
-    let answer = answer.await?;
+    let query = validity_query(*valid_for);
+    let register = || client.send(Method::POST, &registered, &query, Some(body.clone()), None);
+    let answer = retry(is_throttled, register).await?;
     let pem = answer.pointer("/certificate/device_cert");
     let pem = pem.and_then(|pem| BASE64.decode(pem.as_str()?).ok());
     let pem = pem.and_then(|pem| String::from_utf8(pem).ok());
@@ -203,6 +217,20 @@ async fn issue_one(
         anyhow::Ok(path)
     });
     Ok(("issued", Some(written.await??)))
+}
+
+/// Creates or updates a device.
+async fn save_record(client: &Client, device: &DeviceId, patch: &str) -> Result<(), CommandError> {
+    let route = ["api", "v1", "devices", device.as_str()];
+    let reply = client.put_new(&route, patch.to_owned()).await?;
+    match reply.status {
+        200..300 => Ok(()),
+        412 => client
+            .send(Method::PATCH, &route, &[], Some(patch.to_owned()), None)
+            .await
+            .map(drop),
+        status => Err(CommandError::from_response(status, &reply.body)),
+    }
 }
 
 /// Loads or generates the device's key and returns a CSR for it.

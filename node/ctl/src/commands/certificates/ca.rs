@@ -4,11 +4,15 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::ExitCode,
+    time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
 use serde_json::json;
-use umbel_core::{certificates::KeyKind, ids::DeviceId};
+use umbel_core::{
+    certificates::{KeyKind, LONG_VALIDITY},
+    ids::DeviceId,
+};
 use umbel_pki::{
     CERTIFICATE_FILE, CertificateAuthority, CertificateWithKey, KEY_FILE, NewKey, Signer,
     SigningRequest,
@@ -62,10 +66,15 @@ pub fn run(args: CaArgs) -> Exit<'static> {
                 out,
                 connection,
                 key_type,
+                valid_for,
                 ..
             } => {
                 let out = out.unwrap_or_else(|| default_devices_dir(&folder));
-                let keys = super::bulk_issue::KeyOptions { out, key_type };
+                let keys = super::bulk_issue::KeyOptions {
+                    out,
+                    key_type,
+                    valid_for,
+                };
                 to_exit_code(super::bulk_issue::issue(&list, &keys, &connection, dry_run).await)
             },
             command @ (CaCommand::Init { .. }
@@ -134,12 +143,13 @@ async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
             out,
             connection,
             key_type,
+            valid_for,
             ..
         } => {
             let device = device.unwrap_or_default();
             let device = DeviceId::parse(&device).with_context(|| format!("`{device}`"))?;
             let out = out.unwrap_or_else(|| default_devices_dir(&folder));
-            let issued = issue_with_new_key(&load(&folder)?, &device, key_type)?;
+            let issued = issue_with_new_key(&load(&folder)?, &device, key_type, valid_for)?;
             let written = write(&issued, &out, device.as_str(), Reader::Owner)?;
             Ok(
                 match commands::register(&connection, &issued.certificate).await {
@@ -150,17 +160,14 @@ async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
                 },
             )
         },
-        CaCommand::Sign { device, csr, out } => {
-            let device = DeviceId::parse(&device).with_context(|| format!("`{device}`"))?;
+        CaCommand::Sign {
+            device,
+            csr,
+            valid_for,
+            out,
+        } => {
             let out = out.unwrap_or_else(|| default_devices_dir(&folder));
-            let shown = || csr.display().to_string();
-            let request = SigningRequest::read(&fs::read(&csr).with_context(shown)?);
-            let request = request.with_context(shown)?;
-            let signed = load(&folder)?.sign_device(&device, &request, now)?;
-            create_folder(&out).with_context(|| out.display().to_string())?;
-            let path = signed.write(&out, device.as_str())?;
-            grant_read(Reader::Server, &path)?;
-            Ok(format!("certificate: {}", path.display()))
+            sign_csr(&folder, &device, &csr, valid_for, &out)
         },
         CaCommand::Intermediate { name, out } => {
             let above = load(&folder)?;
@@ -187,16 +194,42 @@ async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
     }
 }
 
+fn sign_csr(
+    folder: &Path,
+    device: &str,
+    csr: &Path,
+    valid_for: Option<Duration>,
+    out: &Path,
+) -> Result<String> {
+    let device = DeviceId::parse(device).with_context(|| format!("`{device}`"))?;
+    let shown = || csr.display().to_string();
+    let request = SigningRequest::read(&fs::read(csr).with_context(shown)?);
+    let request = request.with_context(shown)?;
+
+    let validity = valid_for.unwrap_or(LONG_VALIDITY);
+    let signed = load(folder)?
+        .signer()
+        .sign_device(&device, &request, validity, clock::now())?;
+
+    create_folder(out).with_context(|| out.display().to_string())?;
+    let path = signed.write(out, device.as_str())?;
+    grant_read(Reader::Server, &path)?;
+    Ok(format!("certificate: {}", path.display()))
+}
+
 fn issue_with_new_key(
     authority: &CertificateAuthority,
     device: &DeviceId,
     key_type: KeyKind,
+    valid_for: Option<Duration>,
 ) -> Result<CertificateWithKey> {
     let key = NewKey::generate(key_type)?;
     let now = clock::now();
+    let validity = valid_for.unwrap_or(LONG_VALIDITY);
     Ok(CertificateWithKey {
         certificate: authority
-            .sign_device(device, &key.signing_request()?, now)?
+            .signer()
+            .sign_device(device, &key.signing_request()?, validity, now)?
             .pem,
         key: key.pem(),
     })

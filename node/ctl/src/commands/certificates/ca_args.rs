@@ -1,9 +1,9 @@
 //! Arguments of `umbel ca`.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use umbel_core::certificates::KeyKind;
+use umbel_core::certificates::{KeyKind, parse_validity};
 
 use crate::commands::{ClientArgs, Connection};
 
@@ -63,7 +63,8 @@ pub enum CaCommand {
         #[arg(required_unless_present = "from")]
         device: Option<String>,
         /// Have the cluster sign a certificate for each line of this file (`-` for standard input): an ID, `ID,CSR`, or JSON with
-        /// `id` and `csr`. Prints one JSON line with the result for each device.
+        /// `id` and `csr`. CSV columns such as `type`, `site` and `tags.NAME` are stored in the device.
+        /// Prints one JSON line with the result for each device.
         #[arg(long, value_name = "FILE", conflicts_with = "device")]
         from: Option<PathBuf>,
         /// Only validate the list.
@@ -75,6 +76,9 @@ pub enum CaCommand {
         /// Type of the generated keys: `p-256`, `p-384` or `rsa-2048`.
         #[arg(long, value_name = "KIND", default_value_t)]
         key_type: KeyKind,
+        /// Validity of the certificate, such as `90d` or `10y`. Default: 10y, or `provisioning.certificate_validity` with --from.
+        #[arg(long, value_name = "TIME", value_parser = parse_validity)]
+        valid_for: Option<Duration>,
         /// The cluster that registers the certificate, if one is given.
         #[command(flatten)]
         connection: Box<Connection>,
@@ -86,6 +90,9 @@ pub enum CaCommand {
         /// The device's CSR (PKCS #10, PEM or DER), for example from `openssl req -new`.
         #[arg(long, value_name = "FILE")]
         csr: PathBuf,
+        /// Validity of the certificate, such as `90d` or `10y`. Default: 10y.
+        #[arg(long, value_name = "TIME", value_parser = parse_validity)]
+        valid_for: Option<Duration>,
         /// Output directory. Default: the same as for `issue`.
         #[arg(long)]
         out: Option<PathBuf>,

@@ -3,11 +3,15 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use clap::Args;
 use serde_json::{Value, json};
-use umbel_core::{certificates::KeyKind, ids::DeviceId};
+use umbel_core::{
+    certificates::{KeyKind, LONG_VALIDITY, parse_validity},
+    ids::DeviceId,
+};
 use umbel_pki::{
     CERTIFICATE_FILE, CertificateAuthority, DeviceKey, SigningRequest, write_certificate,
 };
@@ -44,6 +48,17 @@ pub struct CredentialArgs {
     /// signs.
     #[arg(long, value_name = "DIR")]
     ca_dir: Option<PathBuf>,
+    /// Validity of the certificate, such as `90d` or `10y`. Default: `provisioning.certificate_validity`, or 10y with a local CA.
+    #[arg(long, value_name = "TIME", value_parser = parse_validity)]
+    valid_for: Option<Duration>,
+}
+
+/// Returns the parameter `valid_for` only if it is set, because older nodes reject it.
+pub(crate) fn validity_query(validity: Option<Duration>) -> Vec<(&'static str, String)> {
+    validity
+        .iter()
+        .map(|validity| ("valid_for", format!("{}s", validity.as_secs())))
+        .collect()
 }
 
 /// A key on disk that awaits its certificate. Dropping it unfinished deletes its files, so the command can run again.
@@ -52,6 +67,7 @@ pub(crate) struct Request {
     directory: PathBuf,
     csr: String,
     ca: Option<LocalCa>,
+    validity: Option<Duration>,
     is_finished: bool,
 }
 
@@ -106,6 +122,7 @@ impl Request {
             directory,
             csr,
             ca,
+            validity: args.valid_for,
             is_finished: false,
         })
     }
@@ -143,7 +160,9 @@ impl Request {
             return self.sign_locally(client, ca).await;
         }
         let path = ["api", "v1", "devices", self.device.as_str(), "certificates"];
-        match post(client, &path, json!({ "csr": self.csr })).await {
+        let mut body = validity_query(self.validity);
+        body.push(("csr", self.csr.clone()));
+        match post(client, &path, body.into_iter().collect::<Value>()).await {
             Err(CommandError::Refused {
                 status: 409,
                 detail,
@@ -169,7 +188,11 @@ impl Request {
     /// Also registers the certificate, so that it can be listed and revoked before its first use.
     async fn sign_locally(&self, client: &Client, ca: &LocalCa) -> Result<Value, CommandError> {
         let csr = SigningRequest::read(self.csr.as_bytes()).map_err(failed_at(&self.directory))?;
-        let signed = ca.authority.sign_device(&self.device, &csr, clock::now());
+        let validity = self.validity.unwrap_or(LONG_VALIDITY);
+        let signed = ca
+            .authority
+            .signer()
+            .sign_device(&self.device, &csr, validity, clock::now());
         let pem = signed.map_err(failed_at(&self.directory))?.pem;
         let record = post(
             client,

@@ -3,38 +3,15 @@
 use anyhow::{Result, anyhow, bail};
 use serde::Deserialize;
 use umbel_core::{
-    spreadsheet::{Record, Sheet},
+    device_import::{
+        self, CERTAIN_ID_HEADERS, CSR_HEADERS, ID_HEADERS, find_header, is_summary_label,
+    },
+    spreadsheet::{Record, Sheet, unescape_formulas},
     text,
 };
 
-/// Headers of the ID column, in lower case and without separators. An earlier one wins.
-const ID_HEADERS: [&str; 14] = [
-    "id",
-    "deviceid",
-    "thingname",
-    "clientid",
-    "commonname",
-    "cn",
-    "device",
-    "devices",
-    "thing",
-    "devicename",
-    "name",
-    "hostname",
-    "serialnumber",
-    "serial",
-];
-/// Below a title, only this many of the ID headers count: the others could be names of devices.
-const CERTAIN_ID_HEADERS: usize = 4;
-const CSR_HEADERS: [&str; 5] = [
-    "csr",
-    "certificatesigningrequest",
-    "signingrequest",
-    "request",
-    "pem",
-];
-/// Labels of the summary row that spreadsheets put below a table, in lower case.
-const TOTAL_LABELS: [&str; 6] = ["total", "totals", "subtotal", "sum", "summe", "gesamt"];
+use crate::output::print_error;
+
 /// Maximum number of rows above the header.
 const TITLE_ROWS_MAX: usize = 10;
 
@@ -48,13 +25,17 @@ pub(super) struct Row {
     /// PKCS #10, as PEM or as base64 in one line.
     #[serde(default)]
     pub(super) csr: Option<String>,
+    /// The other columns as a merge patch of the device, or the reason why they are invalid.
+    #[serde(skip)]
+    pub(super) patch: Option<Result<String, String>>,
 }
 
 /// The rows of a list with their line numbers.
 pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
-    // IDs and CSRs are ASCII, so a wrong guess at the code page can only affect ignored columns.
-    let text =
-        text::decode(bytes).or_else(|why| text::windows_1252(bytes).map(Into::into).ok_or(why))?;
+    let text = text::decode(bytes).or_else(|error| {
+        let guess = text::windows_1252(bytes).map(Into::into).ok_or(error);
+        guess.inspect(|_| print_error("the list is not UTF-8, so it is read as Windows-1252"))
+    })?;
     if text.trim_start().starts_with('[') {
         bail!("the list is a JSON array: write one JSON object per line, or CSV");
     }
@@ -85,9 +66,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
 
 /// The ID of a row, if it is the label of a summary row.
 fn total_label(row: &Row) -> Option<String> {
-    let is_label =
-        |id: &String| TOTAL_LABELS.contains(&id.trim_end_matches(':').to_lowercase().as_str());
-    row.id.clone().filter(is_label)
+    row.id.clone().filter(|id| is_summary_label(id))
 }
 
 /// The positions of the columns that matter.
@@ -100,18 +79,10 @@ struct Columns {
 impl Columns {
     /// The columns that a row names, if it is a header.
     fn from_header(record: &Record, is_first: bool) -> Option<Self> {
-        let letters = |name: &&str| {
-            name.to_lowercase()
-                .replace(|c: char| !c.is_alphanumeric(), "")
-        };
-        let names: Vec<_> = record.fields().iter().map(letters).collect();
-        let find = |known: &[&str]| {
-            known
-                .iter()
-                .find_map(|one| names.iter().position(|name| name == one))
-        };
+        let names = record.fields();
+        let find = |known: &[&str]| find_header(&names, known);
         let (id, csr) = (find(&ID_HEADERS), find(&CSR_HEADERS));
-        let is_certain = find(&ID_HEADERS[..CERTAIN_ID_HEADERS]).is_some() || id.and(csr).is_some();
+        let is_certain = find(&CERTAIN_ID_HEADERS).is_some() || id.and(csr).is_some();
         (is_certain || is_first && id.or(csr).is_some()).then_some(Self { id, csr })
     }
 
@@ -124,6 +95,7 @@ impl Columns {
         Row {
             id: text(self.id),
             csr: text(self.csr),
+            patch: None,
         }
     }
 }
@@ -150,15 +122,12 @@ fn parse_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
         let titles = records.iter().take(at).map(|title| title.line.to_string());
         let titles: Vec<_> = titles.collect();
         if !titles.is_empty() {
-            crate::output::print_error(format!(
+            print_error(format!(
                 "ignoring the lines above the header: {}",
                 titles.join(", ")
             ));
         }
-        let rows = records.iter().skip(at + 1);
-        return Ok(rows
-            .map(|record| (record.line, Ok(columns.row(record))))
-            .collect());
+        return Ok(read_table(records.iter().skip(at), columns));
     }
     let rows = records.iter().map(|record| {
         Columns {
@@ -180,6 +149,40 @@ fn parse_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
         .map(|record| record.line)
         .zip(rows.into_iter().map(Ok))
         .collect())
+}
+
+/// Reads the rows below a header, which is the first record.
+fn read_table<'a>(
+    mut records: impl Iterator<Item = &'a Record>,
+    columns: Columns,
+) -> Vec<(usize, Result<Row>)> {
+    let header = records.next().map(Record::fields).unwrap_or_default();
+    let fields = device_import::Columns::new(&header);
+    let ignored = fields.ignored().join(", ");
+    if !ignored.is_empty() {
+        print_error(format!(
+            "ignoring the columns {ignored}: `umbel ctl device import` keeps every column"
+        ));
+    }
+
+    let rows = records.map(|record| {
+        let cells: Vec<_> = record
+            .fields()
+            .into_iter()
+            .map(str::trim)
+            .map(unescape_formulas)
+            .collect();
+        let patch =
+            Some(fields.patch(&cells)).filter(|patch| !matches!(patch.as_deref(), Ok("{}")));
+        (
+            record.line,
+            Ok(Row {
+                patch,
+                ..columns.row(record)
+            }),
+        )
+    });
+    rows.collect()
 }
 
 /// Whether the first ID is a capitalized word, while all other IDs are numbered.
@@ -206,12 +209,12 @@ mod tests {
             b"id,\ncam-1,\n,\n",
             b"sep=;\nremarks;thingName;csr\nT\xfcr;cam-1;\n",
             b"name\tdevice_id\nGate\tcam-1\n",
-            b"Cameras,\n\nid,site\ncam-1,hq\n",
+            b"Cameras,\n\nid,remark\ncam-1,new\n",
         ] {
             let rows = read(list).unwrap().into_iter().map(|(_, row)| row.unwrap());
             let wanted = Row {
                 id: Some("cam-1".to_owned()),
-                csr: None,
+                ..Row::default()
             };
             assert_eq!(
                 rows.collect::<Vec<_>>(),

@@ -20,8 +20,18 @@ impl Client {
         query: &[(&'static str, String)],
         body: Bytes,
     ) -> Result<Value, CommandError> {
+        Box::pin(self.send_file(Method::PUT, path, query, body)).await
+    }
+
+    pub(crate) async fn send_file(
+        &self,
+        method: Method,
+        path: &[&str],
+        query: &[(&'static str, String)],
+        body: Bytes,
+    ) -> Result<Value, CommandError> {
         let request = PreparedRequest {
-            method: Method::PUT,
+            method,
             uri: self.uri(path, query),
             content_type: Some("application/octet-stream"),
             condition: None,
@@ -31,7 +41,7 @@ impl Client {
         let reply = self
             .read(response.map_err(|_elapsed| self.no_response("no answer in time"))??)
             .await?;
-        if reply.status == 200 {
+        if (200..300).contains(&reply.status) {
             Ok(reply.body)
         } else {
             Err(CommandError::from_response(reply.status, &reply.body))

@@ -1,6 +1,9 @@
 //! Arguments of `umbel ctl device`.
 
-use clap::{Args, Subcommand};
+use std::{path::PathBuf, time::Duration};
+
+use clap::{ArgGroup, Args, Subcommand};
+use umbel_core::certificates::parse_validity;
 
 use crate::commands::{
     args::{JsonSource, assignment, limit},
@@ -34,6 +37,8 @@ pub enum DeviceCommand {
     },
     /// Create a device with its key and certificate. Fails if the device exists.
     Create(CreateArgs),
+    /// Create or update devices from a CSV file, and optionally issue their certificates.
+    Import(ImportArgs),
     /// Change one device, or all that match a query. An edit by query runs as a rollout that you can roll back.
     Edit(EditArgs),
     /// Delete devices by ID or by query. Their certificates stay valid: to reject a device, use `certificate revoke`.
@@ -131,7 +136,7 @@ pub struct CreateArgs {
     #[command(flatten)]
     pub credentials: CredentialArgs,
     /// Create only the registry record.
-    #[arg(long, conflicts_with_all = ["out", "key_type", "ca_dir"])]
+    #[arg(long, conflicts_with_all = ["out", "key_type", "ca_dir", "valid_for"])]
     pub no_certificate: bool,
 }
 
@@ -178,4 +183,41 @@ pub struct DeleteArgs {
     /// Also erase the history, as `erase-history` does.
     #[arg(long)]
     pub history: bool,
+}
+
+/// Arguments of `umbel ctl device import`.
+#[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("action").required(true))]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
+pub struct ImportArgs {
+    /// CSV file with a header such as `id,type,site,tags.owner`, or - for standard input.
+    #[arg(group = "action")]
+    pub file: Option<PathBuf>,
+    /// Only check the rows and count the changes.
+    #[arg(long, conflicts_with_all = ["list", "follow", "cancel", "delete"])]
+    pub dry_run: bool,
+    /// Issue a certificate for each device that has no valid one.
+    #[arg(long)]
+    pub certificates: bool,
+    /// Also issue certificates for devices that have one. Their old certificates stay valid.
+    #[arg(long, requires = "certificates")]
+    pub reissue: bool,
+    /// Validity of the certificates, such as `90d` or `10y`. Default: `provisioning.certificate_validity`.
+    #[arg(long, value_name = "TIME", value_parser = parse_validity, requires = "certificates")]
+    pub valid_for: Option<Duration>,
+    /// Directory for `ID/device.key`, `ID/device.pem` and `ID/ca.pem`. Existing keys are never replaced.
+    #[arg(long, value_name = "DIR", default_value = "devices")]
+    pub out: PathBuf,
+    /// List your imports.
+    #[arg(long, group = "action")]
+    pub list: bool,
+    /// Wait for an earlier import, and move its certificates and keys from the server to --out.
+    #[arg(long, value_name = "ID", group = "action")]
+    pub follow: Option<String>,
+    /// Stop a running import. Imported devices are kept.
+    #[arg(long, value_name = "ID", group = "action")]
+    pub cancel: Option<String>,
+    /// Delete the report and the private keys of an import.
+    #[arg(long, value_name = "ID", group = "action")]
+    pub delete: Option<String>,
 }

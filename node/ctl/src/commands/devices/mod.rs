@@ -4,6 +4,7 @@ pub(super) mod args;
 pub(super) mod counts;
 mod delete;
 mod erase;
+mod import;
 mod show;
 
 use serde_json::json;
@@ -48,6 +49,7 @@ pub(super) async fn run(
             style.render(&client.get(&path(&id), &[]).await?, show::device),
         )),
         DeviceCommand::Create(args) => create(client, args, style).await,
+        DeviceCommand::Import(args) => Box::pin(import::run(client, &args, style)).await,
         DeviceCommand::Edit(args) => edit(client, args, style).await,
         DeviceCommand::Delete(args) => delete::run(client, &args, style).await,
         DeviceCommand::EraseHistory { id, status: true } => erase::status(client, &id, style).await,

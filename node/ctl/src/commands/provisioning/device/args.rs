@@ -1,9 +1,9 @@
 //! The command line of `umbel device`.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use umbel_core::certificates::KeyKind;
+use umbel_core::certificates::{KeyKind, parse_validity};
 
 /// `umbel device`
 #[derive(Debug, Args)]
@@ -64,6 +64,9 @@ pub struct RegisterArgs {
     /// Type of the generated key: `p-256`, `p-384` or `rsa-2048`.
     #[arg(long, value_name = "KIND", default_value_t)]
     pub key_type: KeyKind,
+    /// Validity of the certificate, such as `90d` or `10y`. Default: `provisioning.certificate_validity`, which only --token can exceed.
+    #[arg(long, value_name = "TIME", value_parser = parse_validity)]
+    pub valid_for: Option<Duration>,
 }
 
 /// `umbel device renew`
@@ -72,6 +75,9 @@ pub struct RenewArgs {
     /// Renew now, even if renewal is not due.
     #[arg(long)]
     pub force: bool,
+    /// Validity of the certificate, such as `90d` or `10y`. Default: `provisioning.certificate_validity`, which is also the maximum.
+    #[arg(long, value_name = "TIME", value_parser = parse_validity)]
+    pub valid_for: Option<Duration>,
     /// CA certificate (PEM) that verifies the server, if the device does not have it yet.
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,

@@ -161,9 +161,13 @@ impl Server {
         &self,
         connection: &mut Connection,
         body: String,
+        validity: Option<Duration>,
     ) -> Result<RawResponse, DeviceCommandError> {
         let host = self.url.trim_start_matches("https://");
-        let mut request = Request::post("/api/v1/devices/register")
+        let query = validity
+            .map(|validity| format!("?valid_for={}s", validity.as_secs()))
+            .unwrap_or_default();
+        let mut request = Request::post(format!("/api/v1/devices/register{query}"))
             .header(header::HOST, host)
             .header(header::CONTENT_TYPE, "application/json");
         if let Some(token) = &self.token {

@@ -91,7 +91,7 @@ async fn register(folder: &DeviceDir, asked: &RegisterArgs) -> Result<(), Device
     let server = Server::new(&asked.server, trust, provisioning_credentials(asked)?)?;
     let key = folder.key(&device, asked.key_type)?;
     print_step(format!("key: {}", key.path().display()))?;
-    request_certificate(folder, &server, (&device, &key), facts).await
+    request_certificate(folder, &server, (&device, &key), facts, asked.valid_for).await
 }
 
 async fn renew(folder: &DeviceDir, asked: &RenewArgs) -> Result<(), DeviceCommandError> {
@@ -126,7 +126,14 @@ async fn renew(folder: &DeviceDir, asked: &RenewArgs) -> Result<(), DeviceComman
     let key = folder.key(&device, KeyKind::default())?;
     let pass = ClientCredentials::Certificate(chain, load_key(key.path())?);
     let server = Server::new(&home.broker_url, trust, pass)?;
-    request_certificate(folder, &server, (&device, &key), Map::new()).await
+    request_certificate(
+        folder,
+        &server,
+        (&device, &key),
+        Map::new(),
+        asked.valid_for,
+    )
+    .await
 }
 
 /// Loads the provisioning credentials: a bootstrap certificate or a token.
@@ -194,6 +201,7 @@ async fn request_certificate(
     server: &Server,
     (device, key): (&DeviceId, &DeviceKey),
     mut body: Map<String, Value>,
+    validity: Option<Duration>,
 ) -> Result<(), DeviceCommandError> {
     body.insert("device_id".to_owned(), json!(device.as_str()));
     body.insert("csr".to_owned(), json!(key.create_csr()?));
@@ -203,7 +211,9 @@ async fn request_certificate(
         left -= 1;
         let mut connection = server.connect().await?;
         print_step(format!("connected: {}", server.url))?;
-        let answer = server.register(&mut connection, body.clone()).await?;
+        let answer = server
+            .register(&mut connection, body.clone(), validity)
+            .await?;
         if !matches!(answer.status, 429 | 503) || left == 0 {
             break (parse_response(&answer)?, server.signers(&connection));
         }

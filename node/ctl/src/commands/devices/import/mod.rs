@@ -1,0 +1,340 @@
+//! `umbel ctl device import`: uploads a CSV file, follows the import and saves its certificates.
+
+mod files;
+
+use std::{io, path::Path, time::Duration};
+
+use hyper::body::Bytes;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::args::ImportArgs;
+use crate::{
+    commands::{
+        CommandOutput,
+        certificates::credentials::validity_query,
+        client::{Client, Method},
+        cluster::post,
+        confirm::confirm,
+        failure::CommandError,
+        retry::{is_transient, retry},
+        show::{Style, cell, items, text},
+        stdout_output,
+        table::{columns, pairs},
+    },
+    output::print_error,
+    progress::Progress,
+    text_file,
+};
+
+const IMPORTS: [&str; 3] = ["api", "v1", "device-imports"];
+const PREVIEW: [&str; 3] = ["api", "v1", "device-import-preview"];
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const COUNTS: [&str; 5] = ["created", "updated", "unchanged", "failed", "certificates"];
+
+const fn path(id: &str) -> [&str; 4] {
+    ["api", "v1", "device-imports", id]
+}
+
+const fn subpath<'a>(id: &'a str, name: &'a str) -> [&'a str; 5] {
+    ["api", "v1", "device-imports", id, name]
+}
+
+fn field(value: &Value, name: &str) -> String {
+    value.get(name).map(text).unwrap_or_default()
+}
+
+fn count(report: &Value, name: &str) -> u64 {
+    report
+        .pointer(&format!("/counts/{name}"))
+        .and_then(Value::as_u64)
+        .unwrap_or_default()
+}
+
+fn file_error(file: &Path) -> impl Fn(io::Error) -> CommandError {
+    move |error| CommandError::Usage(format!("{}: {error}", file.display()))
+}
+
+pub(super) async fn run(
+    client: &Client,
+    args: &ImportArgs,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
+    if let Some(file) = &args.file {
+        return Box::pin(upload(client, file, args, style)).await;
+    }
+    if let Some(id) = &args.follow {
+        // Report a wrong server or ID at once, without retries.
+        client.get(&path(id), &[]).await?;
+        return Box::pin(follow(client, id, &args.out, style)).await;
+    }
+    if let Some(id) = &args.cancel {
+        post(client, &subpath(id, "cancel"), json!({})).await?;
+        return Ok(stdout_output(style.render(&wait(client, id).await?, show)));
+    }
+    if let Some(id) = &args.delete {
+        confirm(
+            style,
+            "This deletes the import's report and its private keys.",
+        )?;
+        client
+            .send(Method::DELETE, &path(id), &[], None, None)
+            .await?;
+        return Ok(stdout_output(style.render(&json!({ "id": id }), |_, _| {
+            format!("import {id} deleted\n")
+        })));
+    }
+    Ok(stdout_output(
+        style.render(&client.get(&IMPORTS, &[]).await?, show_list),
+    ))
+}
+
+async fn upload(
+    client: &Client,
+    file: &Path,
+    args: &ImportArgs,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
+    let body = Bytes::from(text_file::read_bytes(file).map_err(file_error(file))?);
+    let mut query = validity_query(args.valid_for);
+    if args.certificates {
+        let mode = if args.reissue { "all" } else { "missing" };
+        query.push(("certificates", mode.to_owned()));
+    }
+
+    // A repeated import skips the devices whose keys an earlier one holds.
+    let earlier = client.get(&IMPORTS, &[]).await?;
+    for import in items(&earlier, "items").filter(|import| count(import, "certificates") > 0) {
+        print_error(format!(
+            "an earlier import still holds {} certificates: save them with `umbel ctl device import --follow {}`",
+            count(import, "certificates"),
+            field(import, "id")
+        ));
+    }
+
+    let preview = client
+        .send_file(Method::POST, &PREVIEW, &query, body.clone())
+        .await?;
+    for note in items(&preview, "notes") {
+        print_error(text(note));
+    }
+    if args.dry_run {
+        return conclude(&preview, style);
+    }
+    let [created, updated, _, failed, certificates] = COUNTS.map(|name| count(&preview, name));
+    if created + updated + certificates > 0 {
+        confirm(
+            style,
+            &format!(
+                "Devices to create: {created}. To update: {updated}. Certificates to issue: {certificates}. Bad rows to skip: {failed}."
+            ),
+        )?;
+    }
+
+    if args.certificates {
+        files::prepare(&args.out).map_err(file_error(&args.out))?;
+    }
+    let id = field(
+        &client
+            .send_file(Method::POST, &IMPORTS, &query, body)
+            .await?,
+        "id",
+    );
+    print_error(format!(
+        "the import runs on the server. If this command ends early, use `umbel ctl device import --follow {id}`"
+    ));
+    Box::pin(follow(client, &id, &args.out, style)).await
+}
+
+async fn wait(client: &Client, id: &str) -> Result<Value, CommandError> {
+    let mut progress = Progress::start();
+    loop {
+        let import = read(client, &path(id), None).await?;
+        if !matches!(field(&import, "state").as_str(), "running" | "canceling") {
+            return Ok(import);
+        }
+        let [created, updated, unchanged, failed, _] = COUNTS.map(|name| count(&import, name));
+        let done = created + updated + unchanged + failed;
+        progress.update(format!(
+            "processed {done} of {} rows",
+            field(&import, "total")
+        ));
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn read(
+    client: &Client,
+    segments: &[&str],
+    cursor: Option<String>,
+) -> Result<Value, CommandError> {
+    let query: Vec<_> = cursor
+        .into_iter()
+        .map(|cursor| ("cursor", cursor))
+        .collect();
+    retry(is_transient, || client.get(segments, &query)).await
+}
+
+async fn follow(
+    client: &Client,
+    id: &str,
+    out: &Path,
+    style: Style,
+) -> Result<CommandOutput, CommandError> {
+    let mut import = wait(client, id).await?;
+
+    let mut rows = Vec::new();
+    let mut cursor = None;
+    loop {
+        let page = read(client, &subpath(id, "failures"), cursor).await?;
+        rows.extend(items(&page, "items").cloned());
+        cursor = page.get("next").map(text);
+        if cursor.is_none() {
+            break;
+        }
+    }
+
+    let has_certificates = count(&import, "certificates") > 0;
+    if has_certificates {
+        save_certificates(client, id, out).await?;
+        if let Err(error) = client
+            .send(Method::DELETE, &path(id), &[], None, None)
+            .await
+        {
+            print_error(format!(
+                "the keys are saved, but the server still has them: {error}. Use `umbel ctl device import --delete {id}`"
+            ));
+        }
+    }
+    if let Value::Object(fields) = &mut import {
+        fields.insert("rows".to_owned(), rows.into());
+        fields.extend(has_certificates.then(|| {
+            (
+                "directory".to_owned(),
+                Value::from(out.display().to_string()),
+            )
+        }));
+    }
+    conclude(&import, style)
+}
+
+#[derive(Deserialize)]
+struct CertificatePage {
+    items: Vec<files::Credentials>,
+    ca: String,
+    withheld: usize,
+    next: Option<String>,
+}
+
+/// Succeeds only if every key is durable on this machine.
+async fn save_certificates(client: &Client, id: &str, out: &Path) -> Result<(), CommandError> {
+    let unsaved = |error: io::Error| {
+        CommandError::Incomplete(format!(
+            "cannot save the certificates in {}: {error}. Retry with `umbel ctl device import --follow {id} --out DIR`",
+            out.display()
+        ))
+    };
+    files::prepare(out).map_err(unsaved)?;
+
+    let mut progress = Progress::start();
+    let [mut saved, mut renamed, mut withheld] = [0_usize; 3];
+    let mut cursor = None;
+    loop {
+        let page = read(client, &subpath(id, "certificates"), cursor).await?;
+        let page: CertificatePage =
+            serde_json::from_value(page).map_err(|error| unsaved(error.into()))?;
+        for credentials in &page.items {
+            renamed += usize::from(credentials.save(out, &page.ca).map_err(unsaved)? > 1);
+        }
+        saved += page.items.len();
+        withheld += page.withheld;
+        progress.update(format!("saved {saved} certificates"));
+        cursor = page.next;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    files::sync(out).map_err(unsaved)?;
+    progress.clear();
+
+    if renamed > 0 {
+        print_error(format!(
+            "{renamed} devices already had other files: their new files are in numbered directories, such as ID.2"
+        ));
+    }
+    if withheld > 0 {
+        return Err(CommandError::Incomplete(format!(
+            "saved {saved} certificates; {withheld} more belong to devices that you may no longer change"
+        )));
+    }
+    Ok(())
+}
+
+/// Prints a preview or a result, and fails unless every row succeeded.
+fn conclude(report: &Value, style: Style) -> Result<CommandOutput, CommandError> {
+    let mut listed = 0_u64;
+    for row in items(report, "rows").filter(|row| field(row, "status") == "failed") {
+        listed += 1;
+        let mut parts = ["line", "id", "detail"]
+            .map(|name| field(row, name))
+            .to_vec();
+        parts.retain(|part| !part.is_empty());
+        print_error(format!("line {}", parts.join(": ")));
+    }
+
+    let shown = style.render(report, show);
+    let failed = count(report, "failed");
+    let why = match field(report, "state").as_str() {
+        "canceled" => "the import was canceled. Import the file again to continue".to_owned(),
+        "interrupted" => format!(
+            "the import was interrupted: {}. Import the file again to continue",
+            field(report, "reason")
+        ),
+        _ if failed > listed => {
+            format!("{failed} rows failed, of which the first {listed} are listed")
+        },
+        _ if failed > 0 => format!(
+            "{failed} of {} rows failed: correct them, and import the file again",
+            field(report, "total")
+        ),
+        _ => return Ok(stdout_output(shown)),
+    };
+    Err(CommandError::Unsuccessful { shown, why })
+}
+
+fn show(report: &Value, style: Style) -> String {
+    let present = ["id", "state", "directory", "total"]
+        .into_iter()
+        .filter(|name| report.get(name).is_some());
+    let mut rows: Vec<_> = present.map(|name| (name, cell(report, name))).collect();
+    rows.extend(COUNTS.map(|name| (name, cell(&report["counts"], name))));
+    let heading = if report.get("id").is_some() {
+        ""
+    } else {
+        "Dry run: nothing was changed.\n"
+    };
+    format!("{heading}{}", pairs(rows, style.is_colored))
+}
+
+fn show_list(list: &Value, style: Style) -> String {
+    let head = [
+        "ID",
+        "STATE",
+        "STARTED",
+        "ROWS",
+        "CREATED",
+        "UPDATED",
+        "UNCHANGED",
+        "FAILED",
+        "CERTIFICATES",
+    ];
+    let rows = items(list, "items").map(|import| {
+        let cells = ["id", "state", "started_at", "total"].map(|name| cell(import, name));
+        cells
+            .into_iter()
+            .chain(COUNTS.map(|name| cell(&import["counts"], name)))
+            .collect()
+    });
+    columns(&head, rows.collect(), style.is_colored)
+}

@@ -1,0 +1,67 @@
+//! The commands that import devices and issue certificates.
+
+use std::fs;
+
+use umbel_pki::{ValidityPeriod, load_certificates};
+use umbel_tests::eventually;
+
+use super::enrolment::{shell, shell_ok, start_tls_node_with};
+
+#[test]
+fn commands_keep_the_columns_of_a_file_and_set_the_validity_of_certificates() {
+    let node = start_tls_node_with("[provisioning]\ncertificate_validity = \"40d\"\n");
+    for id in ["a", "b"] {
+        let file = format!("ID;Type;Site;tags.owner\r\n{id};door;hq;anna\r\n");
+        fs::write(node.folder().join(format!("{id}.csv")), file).unwrap();
+    }
+    shell_ok(
+        &node,
+        "umbel ctl device import a.csv --certificates --out new
+         umbel ctl device import a.csv --certificates --out new
+         umbel ctl device import a.csv --certificates --out new --reissue --valid-for 2y
+         umbel ca issue --from b.csv --out new --valid-for 50d
+         umbel ctl device create c --valid-for 60d
+         umbel ctl device create d --valid-for 70d --ca-dir ca
+         umbel ca --dir ca issue e --out new --valid-for 80d
+         umbel ca --dir factory init
+         umbel ca --dir factory issue batch --out factory
+         umbel ca --dir factory import factory --bootstrap",
+    );
+    let register = "umbel device --dir f register f --server $API --ca ca/ca.pem --cert factory/batch.pem --key factory/batch.key";
+    eventually("the listener trusts the bootstrap CA", || {
+        (shell(&node, register).code == Some(0)).then_some(())
+    });
+    shell_ok(&node, "umbel device --dir f renew --force --valid-for 30d");
+    let extended = shell(&node, "umbel device --dir f renew --force --valid-for 41d");
+    assert!(
+        format!("{extended:?}").contains("at most 40d"),
+        "{extended:?}"
+    );
+
+    for (file, days) in [
+        ("new/a/device.pem", 40),
+        ("new/a.2/device.pem", 730),
+        ("new/b.pem", 50),
+        ("c/device.pem", 60),
+        ("d/device.pem", 70),
+        ("new/e.pem", 80),
+        ("f/certs/device.pem", 30),
+    ] {
+        let chain = load_certificates(&node.folder().join(file)).unwrap();
+        let period = ValidityPeriod::from_certificate(chain.first().unwrap()).unwrap();
+        assert_eq!(
+            (period.not_after - period.not_before) / 86_400,
+            days,
+            "{file}"
+        );
+    }
+    for id in ["a", "b"] {
+        let device = node
+            .http("GET", &format!("/api/v1/devices/{id}"), &[], b"")
+            .json();
+        assert_eq!(
+            [&device["type"], &device["site"], &device["tags"]["owner"]],
+            ["door", "hq", "anna"]
+        );
+    }
+}
