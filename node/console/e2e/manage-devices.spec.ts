@@ -1,4 +1,5 @@
 import { execFile, spawn } from 'node:child_process';
+import { createPrivateKey, X509Certificate } from 'node:crypto';
 import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { delimiter, dirname, join, resolve } from 'node:path';
@@ -165,7 +166,7 @@ test('an edit keeps the other fields, and does not overwrite a concurrent change
   expect([saved.tags, saved.location]).toEqual([{ owner: 'Anna' }, { zone: 'north', gps: { lat: 52.5, lng: 2 } }]);
 });
 
-test('a spreadsheet is previewed, and the import creates only its new, valid devices', async ({ page, api }) => {
+test('a spreadsheet is previewed, and its keys are available after leaving the page', async ({ page, api }) => {
   await register(api, { 'gate-1': 'quay' });
   const lines = ['Gates;;', ';;', 'Device ID;Site;tags.owner', 'gate-1;pier;', 'gate-2;Köln;"Meier; Anna"'];
   lines.push('gate-3;pier;', 'gate 4;pier;', 'gate-2;pier;');
@@ -174,19 +175,39 @@ test('a spreadsheet is previewed, and the import creates only its new, valid dev
   const buffer = Buffer.from(lines.join('\r\n'), 'latin1');
   await page.getByLabel('CSV file').setInputFiles({ name: 'gates.csv', mimeType: 'text/csv', buffer });
   const dialog = page.getByRole('dialog');
-  await expect(dialog).toContainText('2 new, 1 existing, 2 invalid');
-  await expect(dialog).toContainText('Line 5 has the same ID');
+  await expect(dialog).toContainText('2 new, 1 to update, 0 unchanged, 2 invalid');
+  await expect(dialog).toContainText('line 5 has the same ID');
   await expectAccessible(page);
   expect(await gates(api)).toEqual(['gate-1']);
 
   // Another user creates one of the devices after the preview.
   await api.put('devices/gate-3', { site: 'quay' });
-  await confirm(page, 'Import 2 devices', '2');
-  await expect(dialog).toContainText('Imported 1 of 2 devices. 1 skipped.');
-  await button(dialog, 'Close').click();
+  await page.getByLabel('Issue certificates').selectOption('all');
+  await page.getByLabel('Valid for').selectOption('90d');
+  await expect(dialog).toContainText('3 certificates to issue');
+  await confirm(page, 'Import 3 devices', '3');
+  await expect(dialog).toContainText('of 5 rows');
+
+  await page.goto('/devices?search=gate-');
+  await button(page, 'Import…').click();
+  await button(dialog, 'Open').first().click();
+  await expect(dialog).toContainText('1 created, 2 updated, 0 unchanged, 2 failed.');
+  await expect(dialog).toContainText('line 5 has the same ID');
+  await expectAccessible(page);
+  const [archive] = await Promise.all([page.waitForEvent('download'), button(page, 'Download 3 certificates').click()]);
+  await archive.saveAs(join(scratch, 'devices.tar'));
+  await shell(scratch, 'tar xf devices.tar');
+  const saved = (name: string) => readFileSync(join(scratch, 'devices/gate-3', name));
+  const certificate = new X509Certificate(saved('device.pem'));
+  expect(certificate.checkPrivateKey(createPrivateKey(saved('device.key')))).toBe(true);
+  expect((Date.parse(certificate.validTo) - Date.now()) / 86_400_000).toBeCloseTo(90, 0);
+
+  await button(dialog, 'Delete keys from the server…').click();
+  await button(dialog, 'Delete keys').click();
+  await expect(dialog).toBeHidden();
   await expect(rows(page)).toHaveText(['gate-1', 'gate-2', 'gate-3']);
   expect(await api.get('devices/gate-2')).toMatchObject({ site: 'Köln', tags: { owner: 'Meier; Anna' } });
-  expect(await gates(api, 'site:quay')).toEqual(['gate-1', 'gate-3']);
+  expect(await gates(api, 'site:pier')).toEqual(['gate-1', 'gate-3']);
 });
 
 test('devices are found by a substring, and sorted across pages', async ({ page, api }) => {

@@ -9,7 +9,7 @@
   import FirstConnect from './FirstConnect.svelte';
   import { snippets } from './snippets';
 
-  let { device, onclose }: { device: Schemas['Device']; onclose: () => void } = $props();
+  let { device, validFor, onclose }: { device: Schemas['Device']; validFor: string; onclose: () => void } = $props();
 
   const before = untrack(() => device);
   const { id } = before;
@@ -20,7 +20,8 @@
   let chosen = $state(0);
 
   const issue = action(async () => {
-    issued = await ok(api.POST('/api/v1/devices/{id}/certificates', { params: { path: { id } }, body: {} }));
+    const body = { valid_for: validFor || undefined };
+    issued = await ok(api.POST('/api/v1/devices/{id}/certificates', { params: { path: { id } }, body }));
   });
   onMount(() => void issue.run());
 

@@ -1,4 +1,4 @@
-/** A device's writable fields as text, from a form or a CSV row. The limits repeat the registry's, to show errors early. */
+/** A device's writable fields as text, from a form. The limits repeat the registry's, to show errors early. */
 import type { Schemas } from '../api';
 
 export const LABELS = {

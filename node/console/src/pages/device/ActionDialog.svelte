@@ -5,6 +5,7 @@
   import OperationDialog from '$lib/device/OperationDialog.svelte';
   import { DELETE, EDIT, ERASE, type Operation } from '$lib/device/operations';
   import type { DevicePermissions } from '$lib/device/permissions';
+  import ValidityField from '$lib/device/ValidityField.svelte';
   import { link, router } from '$lib/router.svelte';
   import { Dialog } from '$lib/ui';
   import Edit from './Edit.svelte';
@@ -19,6 +20,7 @@
 
   let { dialog, device, permissions, onchange, onclose }: Props = $props();
 
+  let validFor = $state('');
   let isIssuing = $state(false);
 
   function issue() {
@@ -35,12 +37,13 @@
 </script>
 
 {#if isIssuing}
-  <Connect {device} {onclose} />
+  <Connect {device} {validFor} {onclose} />
 {:else if dialog === 'issue'}
   <Dialog title="Issue a certificate for {device.id}" submit="Issue" onsubmit={issue} {onclose}>
     <p>
       Umbel creates a new key and certificate. Earlier certificates stay valid until they expire or you revoke them.
     </p>
+    <ValidityField bind:value={validFor} />
     {#if device.blocked_until}<p class="notice warn">The device's block does not apply to the new certificate.</p>{/if}
   </Dialog>
 {:else if dialog === EDIT}

@@ -5,6 +5,7 @@
   import { draftErrors, idError, LABELS, toDraft, toRegistration } from '$lib/device/draft';
   import RecordFields from '$lib/device/RecordFields.svelte';
   import { createDevice } from '$lib/device/registry';
+  import ValidityField from '$lib/device/ValidityField.svelte';
   import ValueInput from '$lib/device/ValueInput.svelte';
   import { link, router } from '$lib/router.svelte';
   import { session } from '$lib/session.svelte';
@@ -15,6 +16,7 @@
   let name = $state('');
   let draft = $state(toDraft());
   let needsCertificate = $state(true);
+  let validFor = $state('');
   let taken = $state<string>();
   let created = $state.raw<Schemas['Device']>();
   const id = $derived(name.trim());
@@ -35,7 +37,7 @@
 </script>
 
 {#if created}
-  <Connect device={created} onclose={() => created && open(created.id)} />
+  <Connect device={created} {validFor} onclose={() => created && open(created.id)} />
 {:else}
   <Dialog
     title="Add device"
@@ -64,6 +66,7 @@
     </details>
     {#if scope !== '*'}<p class="notice info">You can add only devices that match <code>{scope}</code>.</p>{/if}
     <label class="row"><input type="checkbox" bind:checked={needsCertificate} /> Issue a certificate and key</label>
+    {#if needsCertificate}<ValidityField bind:value={validFor} />{/if}
   </Dialog>
 {/if}
 

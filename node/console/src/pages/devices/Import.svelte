@@ -1,47 +1,53 @@
-<!-- @component Previews a CSV file, and creates its new devices after confirmation. -->
+<!-- @component Previews a CSV file, starts its import on the server, and lists the user's earlier imports. -->
 <script lang="ts">
   import { api, ok } from '$lib/api';
-  import { Batch } from '$lib/device/batch.svelte';
-  import BatchReport from '$lib/device/BatchReport.svelte';
-  import { toRegistration } from '$lib/device/draft';
-  import { createDevice, matchingIds } from '$lib/device/registry';
-  import { plural } from '$lib/format';
+  import ValidityField from '$lib/device/ValidityField.svelte';
+  import { confirmation } from '$lib/dry-run';
+  import { count, plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import { session } from '$lib/session.svelte';
-  import { confirmation } from '$lib/dry-run';
-  import { Command, Dialog, Field, Loaded } from '$lib/ui';
-  import ImportPreview from './ImportPreview.svelte';
-  import { readSheet } from './sheet';
+  import { Button, Card, Dialog, Field, Loaded, Problem, Status, Time } from '$lib/ui';
+  import ImportProgress from './ImportProgress.svelte';
+  import ImportRows from './ImportRows.svelte';
+  import { processed, tone } from './imports';
 
   let { ondone, onclose }: { ondone: () => void; onclose: () => void } = $props();
 
-  const BYTES_MAX = 256 * 1024;
+  const BYTES_MAX = 32 * 1024 * 1024;
   let file = $state.raw<File>();
-  let batch = $state.raw<Batch>();
+  let certificates = $state('none');
+  let validFor = $state('');
+  let opened = $state<string>();
   const scope = $derived(session.scope('devices', 'write'));
 
-  const preview = load(async (signal) => {
-    const chosen = file;
-    if (!chosen) return undefined;
-    if (/\.(xlsx?|ods|numbers)$/i.test(chosen.name)) throw new Error('This file is a workbook. Save it as CSV first.');
-    if (chosen.size > BYTES_MAX) throw new Error('The file is larger than 256 KiB. Split it into several files.');
-    const headers = { 'Content-Type': 'text/csv' };
-    const csv = await ok(api.POST('/api/v1/csv-preview', { body: '', bodySerializer: () => chosen, headers, signal }));
-    const sheet = readSheet(csv.rows);
-    const valid = sheet.rows.filter((row) => !row.error);
-    const ids = valid.map(({ id }) => id);
-    const existing = new Set(await matchingIds(ids, undefined, signal));
-    return { sheet, existing, fresh: valid.filter(({ id }) => !existing.has(id)) };
+  const upload = (chosen: File) => ({
+    body: '',
+    bodySerializer: () => chosen,
+    headers: { 'Content-Type': 'text/csv' },
   });
-  const fresh = $derived(preview.value?.fresh ?? []);
 
-  async function run() {
-    const bodies = new Map(fresh.map(({ id, draft }) => [id, toRegistration(draft)]));
-    batch = new Batch([...bodies.keys()]);
-    await batch.run(async (id) =>
-      (await createDevice(id, bodies.get(id) ?? {})) ? undefined : 'The device already exists.',
-    );
-    ondone();
+  const recent = load((signal) => ok(api.GET('/api/v1/device-imports', { signal })), { every: 3 });
+  const preview = load(
+    async (signal) => {
+      if (!file) return undefined;
+      if (file.size > BYTES_MAX) throw new Error('The file is larger than 32 MiB. Split it into several files.');
+      return ok(
+        api.POST('/api/v1/device-import-preview', { ...upload(file), params: { query: { certificates } }, signal }),
+      );
+    },
+    { while: () => false },
+  );
+  const devices = $derived.by(() => {
+    if (!preview.value) return 0;
+    const { created, updated, unchanged, certificates: issued } = preview.value.counts;
+    return created + updated + (issued > 0 ? unchanged : 0);
+  });
+
+  async function start() {
+    if (!file) return false;
+    const query = { certificates, valid_for: validFor || undefined };
+    opened = (await ok(api.POST('/api/v1/device-imports', { ...upload(file), params: { query } }))).id;
+    file = undefined;
     return false;
   }
 
@@ -49,29 +55,29 @@
   function forget({ currentTarget: input }: { currentTarget: HTMLInputElement }) {
     [input.value, file] = ['', undefined];
   }
+
+  function close() {
+    ondone();
+    onclose();
+  }
 </script>
 
-<Dialog
-  title="Import devices"
-  wide
-  submit={batch ? undefined : fresh.length > 0 ? `Import ${plural(fresh.length, 'device')}` : 'Import'}
-  disabled={fresh.length === 0}
-  confirm={batch ? undefined : confirmation(fresh.length)}
-  changed={batch?.isRunning ?? false}
-  discard="Stop and discard the report? Imported devices are kept."
-  onsubmit={run}
-  {onclose}
->
-  {#if batch}
-    <BatchReport {batch} done="Imported" />
-    {#if !batch.isRunning && batch.succeeded > 0}
-      <p>The import issues no certificates. Issue one on a device's page, or for the whole file:</p>
-      <Command text="umbel ca issue --from FILE.csv --out devices --server {location.origin}" />
-    {/if}
-  {:else}
+{#if opened}
+  <ImportProgress id={opened} onclose={close} />
+{:else}
+  <Dialog
+    title="Import devices"
+    wide
+    submit={devices > 0 ? `Import ${plural(devices, 'device')}` : 'Import'}
+    disabled={devices === 0}
+    confirm={confirmation(devices)}
+    changed={false}
+    onsubmit={start}
+    {onclose}
+  >
     <Field
       label="CSV file"
-      hint="Up to 10,000 devices and 256 KiB. Required column: `id`. Optional: `type`, `site`, `region`, `groups`, `zone`, `floor`, `description`, `lat`, `lng`, `tags.NAME`, `attributes.NAME`."
+      hint="Required column: `id`. Optional: `type`, `site`, `region`, `groups`, `zone`, `floor`, `description`, `lat`, `lng`, `tags.NAME`. Other columns become attributes."
     >
       <input
         type="file"
@@ -80,12 +86,55 @@
         onchange={(event) => (file = event.currentTarget.files?.[0])}
       />
     </Field>
+    <div class="fields">
+      <Field label="Issue certificates">
+        <select bind:value={certificates}>
+          <option value="none">No</option>
+          <option value="missing">For devices without a valid one</option>
+          <option value="all">For all devices in the file</option>
+        </select>
+      </Field>
+      {#if certificates !== 'none'}<ValidityField bind:value={validFor} />{/if}
+    </div>
     {#if scope !== '*'}<p class="notice info">Rows that do not match your scope <code>{scope}</code> will fail.</p>{/if}
     <Loaded of={preview}>
-      {#snippet children(value)}{#if value}<ImportPreview
-            sheet={value.sheet}
-            existing={value.existing}
-          />{/if}{/snippet}
+      {#snippet children(value)}
+        {#if value}
+          {const { created, updated, unchanged, failed, certificates: issued } = $derived(value.counts)}
+          <p class="notice {failed > 0 ? 'warn' : 'info'}" role="status">
+            <strong>{count(created)} new</strong>, {count(updated)} to update, {count(unchanged)} unchanged,
+            {count(failed)} invalid.
+            {#if certificates !== 'none'}{plural(issued, 'certificate')} to issue.{/if}
+          </p>
+          {#each value.notes as note (note)}<p class="notice idle">{note}</p>{/each}
+          <ImportRows label="Preview" rows={value.rows} total={created + updated + failed} />
+        {/if}
+      {/snippet}
     </Loaded>
-  {/if}
-</Dialog>
+
+    <Problem error={recent.error} />
+    {#if !file && recent.value?.items.length}
+      <h3>Your recent imports</h3>
+      <Card flush>
+        <table class="table" aria-label="Recent imports">
+          <thead>
+            <tr>
+              <th>Started</th><th>State</th><th class="num">Rows</th><th class="num">Certificates</th><th>Report</th>
+            </tr>
+          </thead>
+          <tbody>
+            {#each recent.value.items as job (job.id)}
+              <tr>
+                <td><Time at={job.started_at} /></td>
+                <td><Status tone={tone(job)} label={job.state} /></td>
+                <td class="num">{count(processed(job))} of {count(job.total)}</td>
+                <td class="num">{count(job.counts.certificates)}</td>
+                <td><Button small onclick={() => (opened = job.id)}>Open</Button></td>
+              </tr>
+            {/each}
+          </tbody>
+        </table>
+      </Card>
+    {/if}
+  </Dialog>
+{/if}
