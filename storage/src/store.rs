@@ -281,6 +281,10 @@ impl State for StateStore {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Pairs, ReadError> {
+        // Nodes cache the cluster map by its revision, so a scan must not see a part of an entry.
+        let map_shard = self.shard(shard).ok().filter(|_| table == Table::Cluster);
+        let _applied = map_shard.map(|shard| shard.applied.lock());
+
         let prefix = row_key(shard, table as u8, prefix);
         let after = after.map(|after| row_key(shard, table as u8, after));
         let found = self.read(shard, table, |owner, rows| {

@@ -175,7 +175,7 @@ fn decode<T: DeserializeOwned>(kind: u8, value: &[u8]) -> Result<T, RowError> {
 
 /// Reads the map from the locally applied rows.
 ///
-/// Pages are not read atomically, so the result can mix two decisions. Use [`read_consistent`] if
+/// Each page is atomic, but several pages can mix two decisions. Use [`read_consistent`] if
 /// writes can be concurrent.
 pub(super) fn read(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
     let mut map = ClusterMap::default();

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use umbel_core::{cluster::ClusterMap, ids::ShardId};
 use umbel_storage::polling;
@@ -14,14 +15,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct MapCache {
     map: watch::Sender<Arc<ClusterMap>>,
+    /// The applied index at the last change of the map. A crash or a full disk can leave the next
+    /// entry partly applied, with its revision, so the map is read again after that entry.
+    reread_after: Mutex<Option<u64>>,
 }
 
 impl MapCache {
     /// Loads the current map.
     pub(super) fn read(groups: &dyn Groups) -> Result<Self, rows::RowError> {
+        let applied = applied_index(groups);
         let map = rows::read_consistent(groups)?;
         Ok(Self {
             map: watch::Sender::new(Arc::new(map)),
+            reread_after: Mutex::new(Some(applied)),
         })
     }
 
@@ -29,6 +35,7 @@ impl MapCache {
     pub(super) fn empty() -> Self {
         Self {
             map: watch::Sender::new(Arc::default()),
+            reread_after: Mutex::new(None),
         }
     }
 
@@ -40,21 +47,29 @@ impl MapCache {
         self.map.subscribe()
     }
 
-    /// Reloads the map if its revision has increased.
+    /// Reloads the map if it may have changed. Its revision never decreases.
     pub(super) fn refresh(&self, groups: &dyn Groups) -> Result<(), rows::RowError> {
-        if rows::revision(groups)? <= self.map.borrow().counters.revision {
+        let mut reread_after = self.reread_after.lock();
+        let applied = applied_index(groups);
+        let cached = self.map();
+        let is_due = reread_after.is_some_and(|index| applied > index);
+        if !is_due && rows::revision(groups)? <= cached.counters.revision {
             return Ok(());
         }
-        let newer = rows::read_consistent(groups)?;
-        self.map.send_if_modified(|map| {
-            let rises = newer.counters.revision > map.counters.revision;
-            if rises {
-                *map = Arc::new(newer);
-            }
-            rises
-        });
+
+        let stored = rows::read_consistent(groups)?;
+        let has_changed = stored.counters.revision >= cached.counters.revision && stored != *cached;
+        *reread_after = has_changed.then_some(applied);
+        if has_changed {
+            self.map.send_replace(Arc::new(stored));
+        }
         Ok(())
     }
+}
+
+fn applied_index(groups: &dyn Groups) -> u64 {
+    let applied = groups.applied(ShardId::META);
+    applied.map_or(0, |applied| *applied.borrow())
 }
 
 /// Waits for an applied entry or the poll interval.

@@ -292,3 +292,22 @@ proptest! {
         prop_assert_eq!(disk.state().applied(S).expect("sound").digest, recomputed(disk.state(), S));
     }
 }
+
+#[test]
+fn a_scan_of_the_cluster_map_never_sees_a_part_of_an_entry() {
+    let disk = Disk::new();
+    let state = disk.state();
+    let apply = |index: u8| {
+        let put = |key: u8| Write::put(Table::Cluster, [key], vec![index]);
+        let writes: Vec<_> = (0..100).map(put).collect();
+        state.apply(S, index.into(), b"", &writes).unwrap();
+    };
+
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (1..100).for_each(apply));
+        while !writer.is_finished() {
+            let rows = state.scan(S, Table::Cluster, &[], None, 100).unwrap();
+            assert!(rows.iter().all(|row| row.1 == rows[0].1), "{rows:?}");
+        }
+    });
+}
