@@ -81,7 +81,7 @@ pub(super) static SITES: [Site; 12] = [
 ];
 const ZONES: [&str; 3] = ["hall", "office", "yard"];
 /// Devices with a number up to this never fail: the examples of the manual use them.
-const ALWAYS_HEALTHY_DEVICES: usize = 20;
+pub(super) const ALWAYS_HEALTHY_DEVICES: usize = 20;
 /// Maximum distance of a device from its site, in degrees.
 const SPREAD: f64 = 0.04;
 

@@ -3,13 +3,14 @@
 
 mod fleet;
 mod sensors;
+mod zigbee;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 use tokio::{
-    sync::{Semaphore, watch},
+    sync::{Semaphore, mpsc, watch},
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -17,6 +18,8 @@ use tokio::{
 use self::fleet::{Fault, OUTAGE_SITE, Profile, SITES};
 pub(super) use self::sensors::Sensors;
 use super::simulate::{self, Device};
+use crate::clock::SystemClock;
+use umbel_actors::ports::Clock as _;
 use umbel_ctl::commands::client::{Client, Method, Reply};
 
 const REGISTRATION_CONCURRENCY: usize = 32;
@@ -36,6 +39,8 @@ const FLAP: (Duration, Duration) = (Duration::from_secs(12), Duration::from_secs
 const MISCONFIGURED_DEVICE: usize = 6;
 /// Gives the device time to follow each change.
 const BETWEEN_EDITS: Duration = Duration::from_secs(2);
+/// Bounds the work at the start of a large demo.
+const DEVICES_WITH_HISTORY: usize = 240;
 
 /// Returns the banner line for the demo fleet.
 pub(super) fn welcome(devices: usize) -> String {
@@ -52,39 +57,40 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
         return;
     };
     raise_open_files();
-    for site in &SITES {
-        create_if_missing(&client, "sites", site.name, site.spec()).await;
-    }
-    let versions = json!({
-        "v1.0": { "setpoint": 21, "interval": 30 },
-        "v1.1": { "setpoint": 20, "interval": 30, "night_setback": true },
-    });
-    let thermostats = json!({ "type": "thermostat", "active": "v1.0", "versions": versions });
-    create_if_missing(&client, "configurations", "thermostats", thermostats).await;
-    create_if_missing(&client, "types", "thermostat", thermostat_type()).await;
-    let units = json!({
-        "temperature": "°C", "humidity": "%", "rssi": "dBm", "power": "W",
-        "voltage": "V", "cpu": "%", "battery": "%", "speed": "km/h",
-    });
-    create_if_missing(&client, "streams", "telemetry", json!({ "units": units })).await;
+    Box::pin(create_catalog(&client)).await;
 
     let interval = Duration::from_secs((devices / REPORTS_PER_SECOND) as u64);
     let interval = interval.max(simulate::REPORT_INTERVAL);
     let (uplink, has_uplink) = watch::channel(true);
     let turns = Arc::new(Semaphore::new(REGISTRATION_CONCURRENCY));
+    let (created, new_devices) = mpsc::channel(DEVICES_WITH_HISTORY);
     let mut tasks = JoinSet::new();
     for profile in (1..=devices).map(Profile::for_number) {
         let turn = Arc::clone(&turns).acquire_owned().await;
         let (client, has_uplink) = (Arc::clone(&client), has_uplink.clone());
         let brokers = simulate::rotated(&brokers, profile.number);
+        let created = created.clone();
         tasks.spawn(async move {
             let id = simulate::name(profile.number);
-            Box::pin(register(&client, &id, &profile)).await;
+            let is_new = Box::pin(register(&client, &id, &profile)).await;
+            if is_new
+                && profile.number <= DEVICES_WITH_HISTORY
+                && profile.fault != Some(Fault::NeverConnects)
+            {
+                created.send(profile).await.unwrap_or_default();
+            }
             drop(turn);
             let device = Device::with_sensors(id, Sensors::new(profile, interval));
             Box::pin(run_device(device, profile.fault, &brokers, has_uplink)).await;
         });
     }
+
+    tasks.spawn(Box::pin(publish_past_days(
+        Arc::clone(&client),
+        new_devices,
+    )));
+    let bridge_client = Arc::clone(&client);
+    tasks.spawn(async move { Box::pin(zigbee::run_bridge(&bridge_client, &brokers)).await });
     tokio::join!(
         sleep(FIRST_OUTAGE_AFTER),
         Box::pin(upload_firmware(&client)),
@@ -95,6 +101,55 @@ pub(super) async fn run_demo(devices: usize, api: SocketAddr, brokers: Vec<Socke
         sleep(OUTAGE).await;
         uplink.send_replace(true);
         sleep(BETWEEN_OUTAGES).await;
+    }
+}
+
+async fn create_catalog(client: &Client) {
+    for site in &SITES {
+        create_if_missing(client, "sites", site.name, site.spec()).await;
+    }
+    let versions = json!({
+        "v1.0": { "setpoint": 21, "interval": 30 },
+        "v1.1": { "setpoint": 20, "interval": 30, "night_setback": true },
+    });
+    let thermostats = json!({ "type": "thermostat", "active": "v1.0", "versions": versions });
+    create_if_missing(client, "configurations", "thermostats", thermostats).await;
+    create_if_missing(client, "types", "thermostat", thermostat_type()).await;
+    let units = json!({
+        "temperature": "°C", "humidity": "%", "rssi": "dBm", "power": "W",
+        "voltage": "V", "cpu": "%", "battery": "%", "speed": "km/h",
+    });
+    create_if_missing(client, "streams", "telemetry", json!({ "units": units })).await;
+
+    let group = json!({
+        "description": "Thermostats that get new firmware first",
+        "query": "type:thermostat AND tags.ring:beta",
+    });
+    create_if_missing(client, "groups", "early-adopters", group).await;
+    let rule = json!({
+        "description": "Republishes the readings of devices with a poor connection",
+        "sql": "SELECT topic(3) AS device, rssi FROM 'umbel/devices/+/telemetry' WHERE rssi < -63",
+        "actions": [{ "type": "republish", "topic": "demo/weak-signal" }],
+    });
+    create_if_missing(client, "rules", "weak-signal", rule).await;
+}
+
+/// Publishes a day of telemetry for each device. One request at a time leaves the nodes responsive.
+async fn publish_past_days(client: Arc<Client>, mut devices: mpsc::Receiver<Profile>) {
+    let now = SystemClock::start().wall();
+    while let Some(profile) = devices.recv().await {
+        let message = json!({
+            "topic": format!("umbel/devices/{}/telemetry", simulate::name(profile.number)),
+            "payload": json!(sensors::past_day(&profile, now)).to_string(),
+            "qos": 1,
+        });
+        request_with_retry(
+            &client,
+            Method::POST,
+            &["api", "v1", "messages"],
+            Some(&message),
+        )
+        .await;
     }
 }
 
@@ -197,13 +252,14 @@ async fn upload_firmware(client: &Client) {
     }
 }
 
-/// Registers a device's attributes unless it already has a site.
-async fn register(client: &Client, id: &str, profile: &Profile) {
+/// Registers a device's attributes unless it already has a site. Returns whether the device is new.
+async fn register(client: &Client, id: &str, profile: &Profile) -> bool {
     let path = ["api", "v1", "devices", id];
     let known = request_with_retry(client, Method::GET, &path, None).await;
     if known.status == 404 || known.body.get("site").is_none_or(Value::is_null) {
         request_with_retry(client, Method::PUT, &path, Some(&profile.record())).await;
     }
+    known.status == 404
 }
 
 /// Retries until the node can respond, since shards are still getting their owners and replicas.

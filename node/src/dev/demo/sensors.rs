@@ -4,11 +4,13 @@ use std::{f64::consts::TAU, time::Duration};
 
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use umbel_core::time::Timestamp;
 
-use super::fleet::{Model, Profile};
+use super::fleet::{ALWAYS_HEALTHY_DEVICES, Model, Profile};
 
 /// Oscillation period of the readings, short enough to be visible in a chart.
 const PERIOD: Duration = Duration::from_mins(10);
+const DAY_MILLIS: u64 = 86_400_000;
 
 /// The sensors of one device.
 pub(in crate::dev) struct Sensors {
@@ -46,7 +48,7 @@ impl Sensors {
     ) -> Vec<(String, Value)> {
         let mut messages = vec![(
             format!("umbel/devices/{device}/telemetry"),
-            self.telemetry(),
+            telemetry(&self.profile, self.phase()),
         )];
         let moves = self.profile.model == Model::Tracker;
         if is_first || moves {
@@ -59,29 +61,61 @@ impl Sensors {
         }
         messages
     }
+}
 
-    fn telemetry(&self) -> Value {
-        let own = self.profile.fraction(std::f64::consts::PI);
-        let wave = (self.phase() + own).sin();
-        let around = |middle: f64, swing: f64| {
-            let value = middle + swing * (wave + own - 0.5 + rand::random_range(-0.15..0.15));
-            (value * 10.0).round() / 10.0
-        };
-        let (temperature, rssi) = (around(21.0, 2.5), around(-64.0, 6.0));
-        match self.profile.model {
-            Model::Thermostat => {
-                json!({ "temperature": temperature, "humidity": around(45.0, -8.0), "rssi": rssi })
-            },
-            Model::Meter => {
-                json!({ "power": around(1800.0, 600.0), "voltage": around(230.0, -2.0), "rssi": rssi })
-            },
-            Model::Camera => {
-                json!({ "temperature": around(38.0, 4.0), "cpu": around(45.0, 20.0), "rssi": rssi })
-            },
-            Model::Door => json!({ "battery": around(80.0, 3.0), "rssi": rssi }),
-            Model::Tracker => {
-                json!({ "speed": around(30.0, 15.0), "battery": around(60.0, 10.0), "rssi": rssi })
-            },
+/// Returns timestamped readings with a daily cycle, newest first. Only the devices of the manual's
+/// examples get a fine resolution, which keeps the start cheap.
+pub(super) fn past_day(profile: &Profile, now: Timestamp) -> Vec<Value> {
+    let count: u32 = if profile.number <= ALWAYS_HEALTHY_DEVICES {
+        288
+    } else {
+        24
+    };
+    let reports = (1..=count).map(|index| {
+        let age = DAY_MILLIS * u64::from(index) / u64::from(count);
+        let values = telemetry(profile, -TAU * f64::from(index) / f64::from(count));
+        json!({ "ts": now.millis().saturating_sub(age), "values": values })
+    });
+    reports.collect()
+}
+
+fn telemetry(profile: &Profile, phase: f64) -> Value {
+    let own = profile.fraction(std::f64::consts::PI);
+    let wave = (phase + own).sin();
+    let around = |middle: f64, swing: f64| {
+        let value = middle + swing * (wave + own - 0.5 + rand::random_range(-0.15..0.15));
+        (value * 10.0).round() / 10.0
+    };
+    let (temperature, rssi) = (around(21.0, 2.5), around(-64.0, 6.0));
+    match profile.model {
+        Model::Thermostat => {
+            json!({ "temperature": temperature, "humidity": around(45.0, -8.0), "rssi": rssi })
+        },
+        Model::Meter => {
+            json!({ "power": around(1800.0, 600.0), "voltage": around(230.0, -2.0), "rssi": rssi })
+        },
+        Model::Camera => {
+            json!({ "temperature": around(38.0, 4.0), "cpu": around(45.0, 20.0), "rssi": rssi })
+        },
+        Model::Door => json!({ "battery": around(80.0, 3.0), "rssi": rssi }),
+        Model::Tracker => {
+            json!({ "speed": around(30.0, 15.0), "battery": around(60.0, 10.0), "rssi": rssi })
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn past_readings_span_a_day_and_end_before_the_live_ones() {
+        let now = Timestamp::from_millis(3 * DAY_MILLIS);
+        for number in [1, 236] {
+            let reports = past_day(&Profile::for_number(number), now);
+            assert!(reports[0]["ts"].as_u64().unwrap() < now.millis());
+            assert_eq!(reports.last().unwrap()["ts"], 2 * DAY_MILLIS);
+            assert!(reports[0]["values"]["humidity"].is_number());
         }
     }
 }
