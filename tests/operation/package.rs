@@ -7,23 +7,18 @@ use umbel_tests::{outcome, program};
 
 #[test]
 #[ignore = "system: needs root"]
-fn the_package_installs_serves_a_password_client_and_uninstalls_cleanly() {
+fn the_package_installs_serves_an_imported_fleet_and_uninstalls_cleanly() {
     assert!(geteuid().is_root(), "packages are installed by root");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let mut build = Command::new(root.join("node/deploy/debian/build"));
+    let mut build = Command::new(root.join("node/deploy/release"));
     build.arg(program("umbel"));
+    let target = tempfile::tempdir().unwrap();
+    build.env("CARGO_TARGET_DIR", target.path());
     // Debug binaries are large, and this one is not kept.
     let done = outcome(build.env("DEB_COMPRESSION", "none"), "");
     assert_eq!(done.code, Some(0), "{}", done.error);
-    let package = root.join(done.out.trim());
 
-    // Separate mount, network and PID namespaces keep the ports of the shipped configuration free.
-    let mut guest = Command::new("unshare");
-    guest
-        .args(["--mount", "--net", "--pid", "--fork", "--kill-child"])
-        .arg("bash")
-        .arg(root.join("tests/operation/package.sh"))
-        .arg(package);
-    let done = outcome(&mut guest, "");
+    let mut guest = Command::new(root.join("tests/operation/package.sh"));
+    let done = outcome(guest.arg(done.out.trim()), "");
     assert_eq!(done.code, Some(0), "{}\n{}", done.out, done.error);
 }
