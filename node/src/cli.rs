@@ -1,8 +1,12 @@
 //! The command line.
 
-use std::path::PathBuf;
+use std::{net::IpAddr, path::PathBuf};
 
-use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{
+    Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand,
+    error::{ContextKind, ContextValue},
+};
+use umbel_core::certificates::KeyKind;
 use umbel_ctl::{
     commands::{
         ClientArgs, Connection, CtlArgs,
@@ -33,10 +37,31 @@ impl Cli {
     pub(crate) fn from_arguments() -> Self {
         // Only help and errors need the complete help, which takes longer to build than most commands run.
         Self::try_parse().unwrap_or_else(|_| {
-            Self::from_arg_matches(&Self::documented().get_matches())
-                .unwrap_or_else(|error| error.exit())
+            Self::documented()
+                .try_get_matches()
+                .and_then(|matches| Self::from_arg_matches(&matches))
+                .unwrap_or_else(|error| with_command_hint(error).exit())
         })
     }
+}
+
+/// Suggests the commands that a similar spelling does not find.
+fn with_command_hint(mut error: clap::Error) -> clap::Error {
+    let unknown = error
+        .get(ContextKind::InvalidSubcommand)
+        .map(ToString::to_string);
+    let command = match unknown.as_deref() {
+        Some("user" | "users") => "umbel user",
+        Some("firmware" | "ota") => "umbel ctl artifact",
+        Some("ca") => "umbel ca",
+        Some("backup") => "umbel backup",
+        _ => return error,
+    };
+    error.insert(
+        ContextKind::SuggestedSubcommand,
+        ContextValue::String(command.to_owned()),
+    );
+    error
 }
 
 /// Subcommands of `umbel`.
@@ -44,6 +69,9 @@ impl Cli {
 pub enum Command {
     /// Start a development node. Creates certificates, opens all listeners on loopback, and can simulate devices.
     Dev(DevArgs),
+    /// Set up and start a secure node. Creates a CA, a server certificate, the configuration and the first administrator, and
+    /// prints a login link. Existing files are kept, so you can repeat the command.
+    Init(InitArgs),
     /// Start a node from a configuration file.
     Node(NodeArgs),
     /// Manage devices, resources and a running cluster.
@@ -103,6 +131,58 @@ pub struct DevArgs {
     /// Apply a profile and open its listeners: hive-cam, f2, faces, zigbee2mqtt, tasmota, chirpstack, or a file. Can be repeated.
     #[arg(long = "profile", value_name = "NAME|FILE")]
     pub profiles: Vec<String>,
+}
+
+/// `umbel init`
+#[derive(Debug, Args)]
+pub struct InitArgs {
+    /// DNS names and IP addresses at which clients reach this node. The first must lead to this machine only.
+    #[arg(value_name = "HOST", required = true)]
+    pub hosts: Vec<String>,
+    /// Directory for the configuration, certificates and data. Default: /etc/umbel and /var/lib/umbel for root, and
+    /// ~/.local/share/umbel for other users.
+    #[arg(long)]
+    pub dir: Option<PathBuf>,
+    /// Listen on this address. Default: all IPv4 addresses, and also IPv6 if a HOST is an IPv6 address.
+    #[arg(long, value_name = "IP")]
+    pub bind: Option<IpAddr>,
+    /// Write free ports to the configuration instead of the usual ones.
+    #[arg(long)]
+    pub any_port: bool,
+    /// Key type of the CA and the server: `p-256`, `p-384` or `rsa-2048`.
+    #[arg(long, value_name = "KIND", default_value_t)]
+    pub key_type: KeyKind,
+    /// Prepare the node, but do not start it.
+    #[arg(long)]
+    pub no_start: bool,
+    /// Create a cluster with this node as its first member.
+    #[arg(long, group = "membership")]
+    pub cluster: bool,
+    /// Join the cluster of this node. The default port is 7400.
+    #[arg(long, value_name = "HOST:PORT", group = "membership", requires_all = ["token", "ca_dir"])]
+    pub join: Option<String>,
+    /// With --join: the token from `umbel ctl cluster join-token`.
+    #[arg(
+        long,
+        env = "UMBEL_JOIN_TOKEN",
+        hide_env_values = true,
+        requires = "join"
+    )]
+    pub token: Option<String>,
+    /// With --join: a directory with `ca.pem` and `ca.key` of the first node. The key signs the server certificate and is not copied.
+    #[arg(
+        long,
+        value_name = "DIR",
+        requires = "join",
+        conflicts_with = "cluster"
+    )]
+    pub ca_dir: Option<PathBuf>,
+    /// Name or IP address at which other nodes reach this one. Default: the first HOST.
+    #[arg(long, value_name = "HOST", requires = "membership")]
+    pub advertise: Option<String>,
+    /// Failure domain of this node. The replicas of a shard are spread over zones.
+    #[arg(long, requires = "membership")]
+    pub zone: Option<String>,
 }
 
 /// `umbel node`
@@ -323,6 +403,14 @@ mod tests {
                 }
             }
             pending.extend(command.get_subcommands());
+        }
+    }
+
+    #[test]
+    fn a_misplaced_command_gets_a_hint() {
+        for (word, hint) in [("user", "umbel user"), ("firmware", "umbel ctl artifact")] {
+            let error = Cli::try_parse_from(["umbel", "ctl", word]).unwrap_err();
+            assert!(with_command_hint(error).to_string().contains(hint));
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod compose;
 pub mod config;
 pub mod datadir;
 pub mod dev;
+mod init;
 mod maintenance;
 mod membership;
 mod ports_file;

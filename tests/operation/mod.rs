@@ -36,6 +36,7 @@ mod history;
 pub(crate) mod history_erasure;
 mod history_local;
 mod identity;
+mod init;
 mod keys;
 mod lists;
 mod maintenance;

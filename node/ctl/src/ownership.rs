@@ -34,7 +34,7 @@ pub fn create_folder(folder: &Path) -> io::Result<()> {
 
 /// The intended reader of a file that root created in another user's folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reader {
+pub enum Reader {
     /// The owner of the folder.
     Owner,
     /// The server too. Its user belongs to the directory's group, as with `/etc/umbel`.
@@ -42,7 +42,7 @@ pub(crate) enum Reader {
 }
 
 /// Makes a file that root created readable for `reader`. Does nothing for other users.
-pub(crate) fn grant_read(reader: Reader, file: &Path) -> io::Result<()> {
+pub fn grant_read(reader: Reader, file: &Path) -> io::Result<()> {
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         Some(_) | None => Path::new("."),

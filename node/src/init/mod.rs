@@ -1,0 +1,145 @@
+//! `umbel init`: sets up and starts a node that other machines can reach.
+//!
+//! Each step keeps the files that exist, so a repeated command completes an interrupted one.
+
+mod certificates;
+mod config_file;
+mod layout;
+mod service;
+mod summary;
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+use umbel_cluster::meta::{ClusterIdentity, JoinToken};
+use umbel_ctl::{
+    commands::client::{Client, Method},
+    output::print_error,
+};
+
+use self::{config_file::Existing, layout::Layout, service::Service};
+use crate::{cli::InitArgs, config::Config, membership, preflight, private};
+
+const READY_TIMEOUT: Duration = Duration::from_mins(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs the command and returns the text to print.
+pub(crate) async fn run(args: &InitArgs) -> Result<String> {
+    let layout = Layout::select(args.dir.as_deref())?;
+    let existing = Existing::read(&layout)?;
+    let mut service = Service::detect(&layout);
+    let names = certificates::names(&args.hosts)?;
+    let host = names.first().context("no host name")?;
+    if let Some(token) = args.join.as_ref().and(args.token.as_ref()) {
+        token.trim().parse::<JoinToken>().context("--token")?;
+    }
+
+    let path = layout.config();
+    if existing == Existing::Generated {
+        certificates::create_missing(&layout, &names, args)?;
+        print_error(format_args!(
+            "note: {} exists and is kept: to change a setting, edit that file",
+            path.display()
+        ));
+    } else {
+        check_data(&layout, args)?;
+        let text = config_file::render(&layout, host, args)?;
+        certificates::create_missing(&layout, &names, args)?;
+        service.stop()?;
+        config_file::write(&layout, existing, &text)?;
+    }
+
+    let hint = || format!("correct {}, then run this command again", path.display());
+    let loaded = preflight::load_and_check(Some(&path)).with_context(hint)?;
+    let config = &loaded.config;
+    Box::pin(preflight::check_environment(&loaded, Some(&path)))
+        .await
+        .with_context(hint)?;
+    Box::pin(enter_cluster(config, &layout, args)).await?;
+    if args.no_start {
+        return Ok(summary::prepared(&layout, host));
+    }
+
+    let http = config.http.as_ref().context("`http.bind` is off");
+    let server = format!("http://{}", http.with_context(hint)?.bind);
+    service.start(&config.node.data_dir)?;
+    let client = Box::pin(wait_until_ready(&server, &mut service)).await?;
+    Box::pin(certificates::enable_issuing(&client, &layout, args)).await?;
+    summary::ready(&layout, config, host, &server, &service.describe())
+}
+
+/// Rejects data that the new configuration could not use.
+fn check_data(layout: &Layout, args: &InitArgs) -> Result<()> {
+    private::check(&layout.data)?;
+    ensure!(
+        args.join.is_none() || !layout.data.join("log").exists(),
+        "nothing was changed: {} holds the data of a node, and only an empty node can join: \
+         stop the node, and move the contents of that directory away",
+        layout.data.display()
+    );
+    Ok(())
+}
+
+/// Creates or joins a cluster, unless the node is a member already.
+async fn enter_cluster(config: &Config, layout: &Layout, args: &InitArgs) -> Result<()> {
+    if !args.cluster && args.join.is_none() {
+        return Ok(());
+    }
+    let path = layout.config();
+    let Some(link) = &config.cluster.link else {
+        bail!(
+            "{} configures a standalone node: move that file away, then run this command again",
+            path.display()
+        );
+    };
+    let seed = args.join.as_deref().map(config_file::seed_address);
+    if let Some(seed) = &seed {
+        ensure!(
+            link.seeds.contains(seed),
+            "`cluster.seeds` in {} does not contain `{seed}`: correct that file or --join",
+            path.display()
+        );
+    }
+    if ClusterIdentity::load(&config.node.data_dir)?.is_some() {
+        return Ok(());
+    }
+
+    let outcome = match seed.and(args.token.as_deref()) {
+        Some(token) => Box::pin(membership::join(config, &[], token.trim())).await,
+        None => Box::pin(membership::init(config)).await,
+    };
+    private::chown_to_owner(&config.node.data_dir)?;
+    outcome.map(drop)
+}
+
+async fn wait_until_ready(server: &str, service: &mut Service<'_>) -> Result<Client> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        service.check_alive()?;
+        // A client looks for the local admin token only once.
+        let client = Client::new(server)?;
+        match Box::pin(check_ready(&client)).await {
+            Ok(()) => return Ok(client),
+            Err(error) if Instant::now() >= deadline => {
+                bail!("the node is not ready: {error}\n{}", service.describe());
+            },
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
+
+async fn check_ready(client: &Client) -> Result<()> {
+    let reply = client
+        .request(Method::GET, &["readyz"], &[], None, None)
+        .await?;
+    ensure!(reply.status == 200, "{}", reply.body);
+
+    let users = client.get(&["api", "v1", "users"], &[]).await?;
+    ensure!(
+        users.pointer("/items/0").is_some_and(Value::is_object),
+        "the first user does not exist yet"
+    );
+    Ok(())
+}

@@ -1,0 +1,167 @@
+//! `umbel init` in a directory of its own. The package test covers the installed service.
+
+use std::{fs, net::SocketAddr, path::PathBuf, process::Command};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+use umbel_tests::{Https, Outcome, mosquitto, outcome, program, umbel};
+
+const SHIPPED: &str = include_str!("../../node/deploy/umbel.toml");
+
+/// A node's directory. Dropping it kills the node.
+struct Installation(TempDir);
+
+impl Installation {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn init(&self, arguments: &[&str]) -> Outcome {
+        let mut command = Command::new(program("umbel"));
+        command
+            .args(["init", "--any-port", "--bind", "127.0.0.1", "--dir"])
+            .arg(self.0.path())
+            .env("UMBEL__CLUSTER__SHARDS", "2");
+        outcome(command.args(arguments), "")
+    }
+
+    /// Returns the first bind address after `marker` in the configuration.
+    fn address(&self, marker: &str) -> SocketAddr {
+        let text = self.read("umbel.toml");
+        let (_, section) = text.split_once(marker).unwrap();
+        let (_, value) = section.split_once("bind = \"").unwrap();
+        value.split('"').next().unwrap().parse().unwrap()
+    }
+
+    fn ctl(&self, arguments: &[&str]) -> String {
+        let mut command = Command::new(program("umbel"));
+        command
+            .args(["ctl", "--server", &self.address("[http]").to_string()])
+            .current_dir(self.0.path());
+        succeeds(outcome(command.args(arguments), ""))
+    }
+
+    fn publish_as(&self, device: &str, credentials: PathBuf) {
+        let topic = format!("umbel/devices/{device}/telemetry");
+        let arguments = ["-i", device, "-q", "1", "-t", &topic, "-m", "{}"];
+        let mut command = mosquitto("mosquitto_pub", self.address("\"mqtts\""), &arguments);
+        command
+            .args("--cafile ca.pem --cert device.pem --key device.key".split(' '))
+            .current_dir(credentials);
+        succeeds(outcome(&mut command, ""));
+    }
+}
+
+impl Drop for Installation {
+    fn drop(&mut self) {
+        if let Ok(pid) = fs::read_to_string(self.path("umbel.pid")) {
+            let script = format!("kill -KILL {pid}");
+            drop(Command::new("sh").args(["-c", &script]).status());
+        }
+    }
+}
+
+fn succeeds(outcome: Outcome) -> String {
+    assert_eq!(outcome.code, Some(0), "{}\n{}", outcome.out, outcome.error);
+    outcome.out
+}
+
+fn fails(outcome: &Outcome, reason: &str) {
+    assert_eq!(outcome.code, Some(1), "{}", outcome.out);
+    assert!(outcome.error.contains(reason), "{}", outcome.error);
+}
+
+#[test]
+fn devices_connect_and_the_administrator_logs_in_after_init() {
+    let node = Installation::new();
+    let output = succeeds(node.init(&["localhost"]));
+
+    let (_, code) = output.split_once("/login#code=").unwrap();
+    let login = json!({ "code": code.lines().next() });
+    let api = Https::new(node.address("[api]"), &node.path("ca.pem"), None);
+    assert_eq!(api.call("GET", "/api/v1/devices", &Value::Null).status, 401);
+    api.ok("POST", "/api/v1/login/link", &login);
+    assert!(
+        !node
+            .read("umbel.log")
+            .contains(node.read("data/admin-password").trim())
+    );
+
+    node.ctl(&["device", "create", "door-7"]);
+    node.publish_as("door-7", node.path("door-7"));
+
+    // A repeat also stores the CA on a node that has users but cannot sign.
+    node.ctl(&["resource", "delete", "authority", "default", "--force"]);
+    let files = || ["umbel.toml", "ca.key", "server.key", "umbel.pid"].map(|name| node.read(name));
+    let before = files();
+    succeeds(node.init(&["localhost"]));
+    assert_eq!(files(), before);
+
+    fs::write(node.path("fleet.csv"), "id\ndoor-8\n").unwrap();
+    node.ctl(&["device", "import", "fleet.csv", "--certificates"]);
+    node.publish_as("door-8", node.path("devices/door-8"));
+}
+
+#[test]
+fn init_keeps_existing_files_and_rejects_bad_names() {
+    let node = Installation::new();
+    for host in ["https://localhost", "localhost:8883", "0.0.0.0"] {
+        fails(&node.init(&[host]), host);
+    }
+    let edited = SHIPPED.replace("1883", "1884");
+    fs::write(node.path("umbel.toml"), &edited).unwrap();
+    fails(&node.init(&["localhost"]), "your own settings");
+    assert_eq!(node.read("umbel.toml"), edited);
+    assert_eq!(fs::read_dir(node.path("")).unwrap().count(), 1);
+
+    fs::write(node.path("umbel.toml"), SHIPPED).unwrap();
+    succeeds(umbel(&[
+        "ca",
+        "--dir",
+        node.0.path().to_str().unwrap(),
+        "init",
+    ]));
+    let ca_key = node.read("ca.key");
+    succeeds(node.init(&["localhost", "--no-start"]));
+    assert_eq!(node.read("umbel.toml.before-init"), SHIPPED);
+    assert_eq!(node.read("ca.key"), ca_key);
+    assert!(!node.path("umbel.pid").exists());
+
+    fails(&node.init(&["other.test"]), "not for `other.test`");
+    fails(&node.init(&["localhost", "--cluster"]), "standalone");
+}
+
+#[test]
+fn a_joined_node_accepts_the_devices_of_the_first_node() {
+    let first = Installation::new();
+    succeeds(first.init(&["127.0.0.1", "--cluster"]));
+    first.ctl(&["device", "create", "door-7"]);
+    let output = first.ctl(&["cluster", "join-token"]);
+    let mut words = output.split_whitespace();
+    let token = words.find(|word| word.starts_with("umbel-join.")).unwrap();
+
+    let second = Installation::new();
+    let seed = first.address("[cluster]").to_string();
+    let ca = first.0.path().to_str().unwrap();
+    for _ in 0..2 {
+        succeeds(second.init(&[
+            "127.0.0.1",
+            "--join",
+            &seed,
+            "--token",
+            token,
+            "--ca-dir",
+            ca,
+        ]));
+    }
+    assert!(!second.path("ca.key").exists());
+    second.publish_as("door-7", first.path("door-7"));
+}
