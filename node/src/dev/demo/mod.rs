@@ -123,7 +123,7 @@ async fn create_catalog(client: &Client) {
 
     let group = json!({
         "description": "Thermostats that get new firmware first",
-        "query": "type:thermostat AND tags.ring:beta",
+        "query": "type:thermostat AND site:berlin-plant",
     });
     create_if_missing(client, "groups", "early-adopters", group).await;
     let rule = json!({

@@ -10,7 +10,7 @@ use umbel_ctl::commands::{client::Client, profiles::documents};
 use super::{RETRY_AFTER, create_if_missing};
 
 const PROFILE: &str = "zigbee2mqtt";
-const CLIENT_ID: &str = "sim-zigbee2mqtt";
+const CLIENT_ID: &str = "zb-demo-host";
 const PLUG_TOPIC: &str = "zigbee2mqtt/demo-plug";
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
