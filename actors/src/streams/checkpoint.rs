@@ -15,7 +15,7 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use super::rpc::{HandOverLatest, SavedValues};
+use super::rpc::{HandOverLatest, ListUnregistered, SavedValues};
 use crate::{
     erasure::marker::Marker,
     model::Refused,
@@ -107,7 +107,7 @@ impl Inner {
             if shard.term().is_ok() {
                 // A row must be loaded before it is overwritten, or its other metrics would be lost.
                 load(shard).await?;
-                save(shard, limit).await?;
+                save(shard, limit, self.supports::<ListUnregistered>()).await?;
             }
             Ok(())
         })
@@ -164,22 +164,30 @@ fn next_chunk(shard: &Shard, limit: usize, saved_at: Timestamp) -> Chunk {
     chunk
 }
 
-async fn save(shard: &Shard, limit: Option<usize>) -> Result<(), Refused> {
+fn put_row(device: &DeviceId, saved: &SavedValues) -> Result<Write, Refused> {
+    let row = codec::encode(FORMAT, saved).map_err(|_too_large| Refused::TooLarge)?;
+    Ok(Write::put(Table::Latest, device.as_str(), row))
+}
+
+async fn save(shard: &Shard, limit: Option<usize>, keeps_evicted: bool) -> Result<(), Refused> {
     let mut guard = shard.checkpoints.writer.lock(shard).await?;
     shard.latest.write().begin_pass(limit.is_none());
     let mut left = limit.unwrap_or(usize::MAX);
     while left > 0 {
         // If a deletion is lost, the next owner discards the row when it loads it.
         let removed = shard.latest.write().take_removed(PAGE);
-        let removed = removed
-            .iter()
-            .map(|id| Write::delete(Table::Latest, id.as_str()));
-        let mut writes: Vec<_> = removed.collect();
+        let mut writes = Vec::new();
+        for device in &removed {
+            let evicted = shard.latest.read().evicted_row(device);
+            writes.push(match evicted {
+                Some(saved) if keeps_evicted => put_row(device, &saved)?,
+                _ => Write::delete(Table::Latest, device.as_str()),
+            });
+        }
         let chunk = next_chunk(shard, left, shard.common.clock.shared());
         left -= chunk.len();
         for (device, saved) in &chunk {
-            let row = codec::encode(FORMAT, saved).map_err(|_too_large| Refused::TooLarge)?;
-            writes.push(Write::put(Table::Latest, device.as_str(), row));
+            writes.push(put_row(device, saved)?);
         }
         if writes.is_empty() {
             break;

@@ -121,7 +121,7 @@ impl FleetRouter {
         inner.call(GetLatestValues { device }).await
     }
 
-    /// Returns the IDs that have latest values but no record, with one result per shard. Returns
+    /// Returns the IDs that have reported but have no record, with one result per shard. Returns
     /// nothing until all nodes run release 0.4.
     pub async fn unregistered_ids(&self) -> Vec<Result<Vec<DeviceId>, Refused>> {
         let inner = &self.0;

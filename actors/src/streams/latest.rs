@@ -20,6 +20,8 @@ use crate::rpc::RequestId;
 const UNREGISTERED_MAX: usize = 4_096;
 /// Idle time after which an unregistered device can be evicted from a full table.
 const UNREGISTERED_SILENCE: Duration = Duration::from_hours(24);
+/// The most evicted IDs that a shard remembers for fleet-wide charts.
+const EVICTED_MAX: usize = 4 * UNREGISTERED_MAX;
 /// Minimum interval between eviction scans.
 const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 /// The most deleted devices that a shard remembers.
@@ -59,6 +61,8 @@ pub(crate) struct LatestTable {
     arrivals: HashMap<DeviceId, LatestValues>,
     /// Unregistered devices and the time of their last report.
     unregistered: HashMap<DeviceId, Timestamp>,
+    /// The same for devices whose values were evicted. History still has their samples.
+    evicted: HashMap<DeviceId, Timestamp>,
     /// The devices that this owner has deleted. Alerts must distinguish them from unregistered
     /// devices whose values were lost.
     deleted: HashSet<DeviceId>,
@@ -106,6 +110,7 @@ impl LatestTable {
             restored_until: None,
             is_unsaved: true,
         };
+        self.evicted.remove(&report.device);
         self.devices.insert(report.device.clone(), first);
         Ok(0)
     }
@@ -158,6 +163,23 @@ impl LatestTable {
         self.unregistered.keys()
     }
 
+    pub(super) fn evicted(&self) -> impl Iterator<Item = &DeviceId> {
+        self.evicted.keys()
+    }
+
+    fn note_evicted(&mut self, device: &DeviceId, heard_at: Timestamp) {
+        if self.evicted.len() >= EVICTED_MAX {
+            tracing::warn!(
+                "a shard has too many unregistered IDs: charts need `include_deleted` for the oldest ones"
+            );
+            let mut oldest: Vec<_> = self.evicted.drain().collect();
+            oldest.sort_unstable_by_key(|(_, at)| *at);
+            self.evicted.extend(oldest.split_off(UNREGISTERED_MAX));
+            self.removed.extend(oldest.into_iter().map(|(id, _)| id));
+        }
+        self.evicted.insert(device.clone(), heard_at);
+    }
+
     fn admit(&mut self, device: &DeviceId, now: Timestamp) -> Result<(), Full> {
         if let Some(heard_at) = self.unregistered.get_mut(device) {
             *heard_at = now;
@@ -168,8 +190,11 @@ impl LatestTable {
             self.swept_at = now;
             let is_silent =
                 |_: &DeviceId, at: &mut Timestamp| now.since(*at) >= UNREGISTERED_SILENCE;
-            for (gone, _) in self.unregistered.extract_if(is_silent) {
-                self.devices.remove(&gone);
+            let silent: Vec<_> = self.unregistered.extract_if(is_silent).collect();
+            for (gone, heard_at) in silent {
+                if self.devices.remove(&gone).is_some() {
+                    self.note_evicted(&gone, heard_at);
+                }
                 self.arrivals.remove(&gone);
                 self.removed.insert(gone);
             }
@@ -192,12 +217,14 @@ impl LatestTable {
     /// Removes the values of a device that may continue to report.
     pub(super) fn erase(&mut self, device: &DeviceId) {
         self.devices.remove(device);
+        self.evicted.remove(device);
         self.arrivals.remove(device);
     }
 
     /// Removes a deleted device.
     pub(crate) fn forget(&mut self, device: &DeviceId) {
-        if self.devices.remove(device).is_some() {
+        let was_evicted = self.evicted.remove(device).is_some();
+        if self.devices.remove(device).is_some() || was_evicted {
             self.removed.insert(device.clone());
         }
         self.arrivals.remove(device);
@@ -225,10 +252,18 @@ impl LatestTable {
 impl LatestTable {
     /// Merges saved values. A value that is not newer than the one in memory is ignored.
     pub(super) fn restore(&mut self, device: &DeviceId, saved: &SavedValues, is_unsaved: bool) {
+        if saved.metrics.is_empty() {
+            match saved.unregistered_at {
+                Some(heard_at) => self.note_evicted(device, heard_at),
+                None => self.discard(device.clone()),
+            }
+            return;
+        }
         if let Some(heard_at) = saved.unregistered_at
             && !self.devices.contains_key(device)
             && self.admit(device, heard_at).is_err()
         {
+            self.note_evicted(device, heard_at);
             return self.discard(device.clone());
         }
         // The values of a device usually have one timestamp, and then need one report.
@@ -261,6 +296,15 @@ impl LatestTable {
         if let Some(entry) = self.devices.get_mut(device) {
             entry.is_unsaved |= is_unsaved;
         }
+    }
+
+    /// Returns the checkpoint of an evicted device, which has no metrics.
+    pub(super) fn evicted_row(&self, device: &DeviceId) -> Option<SavedValues> {
+        self.evicted.get(device).map(|heard_at| SavedValues {
+            metrics: Vec::new(),
+            saved_at: *heard_at,
+            unregistered_at: Some(*heard_at),
+        })
     }
 
     /// Schedules the deletion of a device's checkpoint.
@@ -375,5 +419,27 @@ mod tests {
         assert_eq!(table.add(&report(0, later), false), Ok(0));
         assert_eq!(table.add(&report(one_more, later), false), Ok(0));
         assert_eq!(table.iter().count(), 3);
+    }
+
+    #[test]
+    fn evicted_ids_are_bounded_and_restored_until_they_are_erased() {
+        let mut table = LatestTable::default();
+        let mut now = Timestamp::default();
+        for device in 0..=EVICTED_MAX + UNREGISTERED_MAX {
+            if device.is_multiple_of(UNREGISTERED_MAX) {
+                now = Timestamp::from_millis(now.millis() + 86_400_000);
+            }
+            table.add(&report(device, now), false).expect("room");
+        }
+        assert_eq!(table.evicted().count(), EVICTED_MAX);
+        assert!(table.evicted_row(&report(0, now).device).is_none());
+
+        let device = report(EVICTED_MAX, now).device;
+        let mut next = LatestTable::default();
+        next.restore(&device, &table.evicted_row(&device).expect("a row"), false);
+        assert!(next.evicted().eq([&device]));
+        assert_eq!(next.unregistered().count(), 0);
+        next.erase(&device);
+        assert_eq!(next.evicted().count(), 0);
     }
 }

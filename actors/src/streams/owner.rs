@@ -184,9 +184,11 @@ impl Shard {
             return Err(Refused::NotOwner);
         }
         let with_values = table.unregistered().filter(|id| table.get(id).is_some());
-        let mut ids: Vec<_> = with_values.cloned().collect();
+        let mut ids: Vec<_> = with_values.chain(table.evicted()).cloned().collect();
         drop(table);
 
+        ids.sort_unstable();
+        ids.dedup();
         ids.retain(|id| !self.has_device(id));
         Ok(ids)
     }

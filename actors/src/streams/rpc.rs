@@ -160,7 +160,7 @@ impl Rpc for RetryReports {
     }
 }
 
-/// Lists the IDs of a shard that have latest values but no record. The shard bounds their number.
+/// Lists the IDs of a shard that have reported but have no record. The shard bounds their number.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListUnregistered {
     pub shard: ShardId,

@@ -13,7 +13,7 @@ const PAGE: u32 = 50_000;
 const HOUR: u64 = 3_600_000;
 
 impl HistoryService {
-    /// Returns the IDs that have latest values but no record, in name order. Reads no history.
+    /// Returns the IDs that have reported but have no record, in name order. Reads no history.
     pub async fn unregistered_ids(&self, gaps: &mut Gaps) -> Vec<DeviceId> {
         let shards = Box::pin(self.fleet.unregistered_ids()).await;
         if shards.iter().any(Result::is_err) {
