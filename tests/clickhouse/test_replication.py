@@ -71,7 +71,7 @@ def test_the_replicated_schema_is_accepted_and_an_inactive_replica_is_detected(t
         # ZooKeeper listens before it accepts sessions.
         eventually(partial(client.migrate, REPLICA))
         [[tables, is_detached, _]] = client.run("maintain/replica_status")
-        assert (tables, is_detached) == (6, 1)
+        assert (tables, is_detached) == (7, 1)
         assert client.run("read/series", devices=["a"]) == []
         for statement in statements("maintain/sync_replica"):
             assert client.query(f"EXPLAIN AST {statement}")

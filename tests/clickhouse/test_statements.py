@@ -217,3 +217,11 @@ def test_the_first_claim_owns_the_database(client: Client) -> None:
     for identity in ["production", "development"]:
         client.run("maintain/claim", identity=identity)
     assert client.run("maintain/owner") == [["production"]]
+
+
+def test_a_new_coordinator_resumes_after_the_last_finished_slice(client: Client) -> None:
+    store_seeded_reports(client)
+    client.run("maintain/roll_up", day=FIRST_DAY, after="", last=DEVICES[1], first_hourly_day=0)
+    assert client.run("maintain/resume", day=FIRST_DAY, after="") == [[DEVICES[1]]]
+    assert client.run("maintain/resume", day=FIRST_DAY, after="c") == [["c"]]
+    assert client.run("maintain/resume", day=FIRST_DAY + 1, after="") == [[""]]

@@ -70,6 +70,12 @@ ENGINE = @replicated@ReplacingMergeTree@replica@
 ORDER BY (rolled_up_before, expired_before)
 SETTINGS fsync_after_insert = 1, fsync_part_directory = 1;
 
+-- The last device of each finished roll-up step. The TTL also removes the ID of an erased device.
+CREATE TABLE IF NOT EXISTS rollup_steps (day UInt32, device String, finished_at DateTime)
+ENGINE = @replicated@MergeTree@replica@
+ORDER BY (day, device)
+TTL finished_at + INTERVAL 1 DAY;
+
 -- The rows of a device that arrived before `cutoff` are erased.
 CREATE TABLE IF NOT EXISTS erasures (device String, cutoff UInt64)
 ENGINE = @replicated@ReplacingMergeTree@replica@

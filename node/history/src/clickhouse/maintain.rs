@@ -27,6 +27,7 @@ pub const PARTITIONS: &str = include_str!("../../sql/maintain/partitions.sql");
 const ADVANCE: &str = include_str!("../../sql/maintain/advance.sql");
 const DROP_PARTITION: &str = include_str!("../../sql/maintain/drop_partition.sql");
 const NEXT_SLICE: &str = include_str!("../../sql/maintain/next_slice.sql");
+const RESUME: &str = include_str!("../../sql/maintain/resume.sql");
 const ROLL_UP: &str = include_str!("../../sql/maintain/roll_up.sql");
 
 /// Bounds the memory that the server needs for one roll-up statement.
@@ -72,7 +73,7 @@ impl Status {
     }
 }
 
-/// The coordinator's position. Losing it only repeats work.
+/// The coordinator's position. A new coordinator resumes after the last finished slice.
 ///
 /// Each round builds on the results of the previous one, so that all replicas have received them:
 /// the hourly rows come first, then the progress that refers to them, and then the deletion.
@@ -141,6 +142,11 @@ impl Maintenance {
             );
         }
         statements
+    }
+
+    /// Returns the query for the last finished device, if a roll-up is due.
+    pub fn resume(&self) -> Option<Statement> {
+        self.slice_statement(RESUME)
     }
 
     /// Returns the query for the last device of the next slice, if a roll-up is due.

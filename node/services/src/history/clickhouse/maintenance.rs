@@ -101,6 +101,16 @@ pub(super) async fn begin_round(
     for statement in maintenance.begin_round(status, now) {
         replica.execute(&statement, BACKGROUND_TIMEOUT).await?;
     }
+
+    if let Some(statement) = maintenance.resume() {
+        let response = replica.execute(&statement, BACKGROUND_TIMEOUT).await?;
+        let last = RowReader::new(&response)
+            .text()
+            .ok_or(ClickHouseError::Malformed)?;
+        if !last.is_empty() {
+            maintenance.complete_slice(last);
+        }
+    }
     Ok(())
 }
 
