@@ -13,6 +13,7 @@ use hyper::{
     Request, StatusCode,
     header::{AUTHORIZATION, CONTENT_TYPE},
 };
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::{
     sync::{Notify, watch},
@@ -26,6 +27,8 @@ pub(super) const BACKGROUND_TIMEOUT: Duration = Duration::from_mins(2);
 /// Lets the server report its own timeout, which shows that it is alive.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which inserts try a replica last after it has failed one.
+const DEMOTION: Duration = Duration::from_mins(1);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const MESSAGE_CHARS_MAX: usize = 400;
 
@@ -99,6 +102,29 @@ pub(super) struct Client {
     authorization: String,
     /// In the order of the URLs. Requests skip an unusable replica instead of waiting for it.
     health: watch::Sender<Vec<Health>>,
+    /// The time of each replica's last insert, if it failed. The probe cannot detect a full disk.
+    failed_inserts: Mutex<Vec<Option<Instant>>>,
+}
+
+/// Records its result when dropped, so that an insert which the caller's timeout cancels has failed.
+struct InsertAttempt<'a> {
+    replica: Replica<'a>,
+    has_failed: bool,
+}
+
+impl InsertAttempt<'_> {
+    const fn finish(&mut self, has_failed: bool) {
+        self.has_failed = has_failed;
+    }
+}
+
+impl Drop for InsertAttempt<'_> {
+    fn drop(&mut self) {
+        let mut failures = self.replica.client.failed_inserts.lock();
+        if let Some(failed_at) = failures.get_mut(self.replica.index) {
+            *failed_at = self.has_failed.then(Instant::now);
+        }
+    }
 }
 
 enum Payload<'a> {
@@ -120,6 +146,7 @@ impl Client {
             http: WebClient::with_tls(connection.tls.clone()).allowing_http(),
             authorization: format!("Basic {credentials}"),
             health: watch::Sender::new(vec![Health::Unknown; connection.urls.len()]),
+            failed_inserts: Mutex::new(vec![None; connection.urls.len()]),
             needs_probe: Arc::default(),
             identity: OnceLock::new(),
             connection,
@@ -154,6 +181,15 @@ impl Client {
             })
     }
 
+    /// Describes the first demoted replica.
+    pub(super) fn demotion(&self) -> Option<String> {
+        let index = self
+            .replicas()
+            .iter()
+            .position(|replica| replica.demoted_at().is_some())?;
+        Some(format!("server {}: its last insert failed", index + 1))
+    }
+
     /// Returns the preferred replica. Waits up to `limit` for the first probes.
     pub(super) async fn first_usable(
         &self,
@@ -168,7 +204,7 @@ impl Client {
         };
         let _is_probed = timeout(limit, probed).await;
 
-        self.next_usable(0).ok_or_else(|| {
+        self.next_usable(&[], false).ok_or_else(|| {
             ClickHouseError::Unusable(
                 self.problem()
                     .unwrap_or_else(|| "the node is still connecting".to_owned()),
@@ -176,12 +212,15 @@ impl Client {
         })
     }
 
-    fn next_usable(&self, first: usize) -> Option<Replica<'_>> {
+    fn next_usable(&self, tried: &[usize], is_insert: bool) -> Option<Replica<'_>> {
         let health = self.health.borrow();
         self.replicas()
             .into_iter()
-            .skip(first)
-            .find(|replica| health.get(replica.index) == Some(&Health::Usable))
+            .filter(|replica| {
+                !tried.contains(&replica.index)
+                    && health.get(replica.index) == Some(&Health::Usable)
+            })
+            .min_by_key(|replica| replica.demoted_at().filter(|_| is_insert))
     }
 
     pub(super) async fn execute(
@@ -213,10 +252,12 @@ impl Client {
         Ok(())
     }
 
-    /// Tries the usable replicas in order.
+    /// Tries the usable replicas in order. An insert tries the demoted ones last.
     async fn send(&self, payload: Payload<'_>, limit: Duration) -> Result<Bytes, ClickHouseError> {
-        let mut replica = self.first_usable(limit).await?;
+        let first = self.first_usable(limit).await?;
         let is_insert = matches!(payload, Payload::Insert { .. });
+        let mut replica = self.next_usable(&[], is_insert).unwrap_or(first);
+        let mut tried = Vec::new();
         loop {
             let result = match &payload {
                 Payload::Statement(statement) => replica.execute(statement, limit).await,
@@ -225,7 +266,13 @@ impl Client {
                     Err(error) => Err(error),
                 },
                 Payload::Insert { sql, rows } => {
-                    replica.post(Some(*sql), rows.clone(), limit).await
+                    let mut attempt = InsertAttempt {
+                        replica,
+                        has_failed: true,
+                    };
+                    let response = replica.post(Some(*sql), rows.clone(), limit).await;
+                    attempt.finish(response.is_err());
+                    response
                 },
             };
             match &result {
@@ -250,7 +297,8 @@ impl Client {
                 Err(_) => {},
             }
 
-            let Some(next) = self.next_usable(replica.index + 1) else {
+            tried.push(replica.index);
+            let Some(next) = self.next_usable(&tried, is_insert) else {
                 return result;
             };
             replica = next;
@@ -281,6 +329,11 @@ impl Replica<'_> {
                 *own = health;
             }
         });
+    }
+
+    fn demoted_at(self) -> Option<Instant> {
+        let failed_at = *self.client.failed_inserts.lock().get(self.index)?;
+        failed_at.filter(|at| at.elapsed() < DEMOTION)
     }
 
     async fn sync(self, sql: &'static str) -> Result<(), ClickHouseError> {

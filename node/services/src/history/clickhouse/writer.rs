@@ -38,6 +38,8 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 const FAILURE_TTL: Duration = Duration::from_mins(1);
 /// Covers all replicas.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bounds the time for which a slow insert keeps unawaited rows only in memory.
+const SPOOL_AFTER: Duration = Duration::from_secs(1);
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(in crate::history) struct Writer {
@@ -154,7 +156,10 @@ impl Writer {
     }
 
     pub(super) fn problem(&self) -> Option<String> {
-        self.client.problem().or_else(|| self.recent_failure())
+        self.client
+            .problem()
+            .or_else(|| self.recent_failure())
+            .or_else(|| self.client.demotion())
     }
 
     fn recent_failure(&self) -> Option<String> {
@@ -168,9 +173,20 @@ impl Writer {
     /// Inserts, spools or rejects all queued rows.
     pub(in crate::history) async fn flush(&self) {
         let _flushing = self.flush_lock.lock().await;
-        let Queue { batch, waiters } = mem::take(&mut *self.queue.lock());
+        let Queue { mut batch, waiters } = mem::take(&mut *self.queue.lock());
 
-        let inserted = Box::pin(self.insert_batch(&batch)).await;
+        let mut rows = batch.awaited.clone();
+        rows.extend(&batch.unawaited);
+        let mut insert = Box::pin(self.insert_batch(&rows));
+        let inserted = loop {
+            if let Ok(result) = timeout(SPOOL_AFTER, &mut insert).await {
+                break result;
+            }
+            self.spool_early(&mut batch.unawaited).await;
+            let mut queued = mem::take(&mut self.queue.lock().batch.unawaited);
+            self.spool_early(&mut queued).await;
+            self.queue.lock().batch.unawaited.extend(&queued);
+        };
         let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
 
         for on_stored in waiters {
@@ -178,14 +194,19 @@ impl Writer {
         }
     }
 
-    async fn insert_batch(&self, batch: &Batch) -> Result<(), ClickHouseError> {
+    /// Moves the rows to the spool if it has room. Readers remove the copies if the insert succeeds.
+    async fn spool_early(&self, rows: &mut Rows) {
+        if rows.count() > 0 && self.spool.append(rows).await.unwrap_or(false) {
+            *rows = Rows::default();
+        }
+    }
+
+    async fn insert_batch(&self, rows: &Rows) -> Result<(), ClickHouseError> {
         // The replay detects the end of an outage, so publishers need not wait for each failure.
         if let Some(cause) = self.recent_failure().filter(|_| self.has_backlog()) {
             return Err(ClickHouseError::Unusable(cause));
         }
-        let mut rows = batch.awaited.clone();
-        rows.extend(&batch.unawaited);
-        let inserted = timeout(BATCH_TIMEOUT, self.insert(&rows, INSERT_TIMEOUT)).await;
+        let inserted = timeout(BATCH_TIMEOUT, self.insert(rows, INSERT_TIMEOUT)).await;
         inserted.unwrap_or_else(|_elapsed| {
             let error = ClickHouseError::Transport("the insert timed out".to_owned());
             self.record_result(Some(&error));

@@ -1,8 +1,9 @@
 //! Failed inserts, the spool, and unusable replicas.
 
-use std::{net::TcpListener, ops::Range, sync::Arc};
+use std::{net::TcpListener, ops::Range, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
+use tokio::time::timeout;
 use umbel_core::{cluster::Release, ids::NodeId, streams::Readings};
 use umbel_history::{
     Query,
@@ -15,7 +16,10 @@ use umbel_storage::{Boot, memory::MemoryNodes, nodes::Nodes};
 use umbel_tests::{ClickHouseServer, TEST_TIMEOUT};
 
 use super::{ClickHouse, at, range, recover, settings, start, start_as, target, write};
-use crate::history::clickhouse::client::{Client, Health};
+use crate::history::clickhouse::{
+    client::{Client, Health},
+    writer::Writer,
+};
 
 /// Equal reports without a device timestamp. Only their sequences distinguish them.
 fn reports(sequences: Range<u64>) -> Rows {
@@ -180,4 +184,57 @@ async fn a_read_needs_a_synchronized_replica_and_its_failure_does_not_stop_inser
     server.fault("mid_response");
     client.execute(&version, TEST_TIMEOUT).await.unwrap_err();
     assert_eq!(client.problem(), None);
+}
+
+#[tokio::test]
+#[ignore = "system: needs chdb"]
+async fn inserts_avoid_a_replica_after_a_timeout() {
+    let server = ClickHouseServer::start();
+    let folder = tempfile::tempdir().unwrap();
+    let mut settings = settings(folder.path(), vec![server.url.clone()]);
+    recover(&start(&settings)).await;
+
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    settings
+        .connection
+        .urls
+        .insert(0, format!("http://{}", silent.local_addr().unwrap()));
+    let client = Client::new(settings.connection);
+    for replica in client.replicas() {
+        replica.set_health(Health::Usable);
+    }
+    let rows = reports(0..1);
+    let [(sql, body), _] = rows.inserts();
+    let insert = || client.insert(sql, bytes::Bytes::copy_from_slice(body), TEST_TIMEOUT);
+
+    timeout(Duration::from_millis(50), insert())
+        .await
+        .unwrap_err();
+    assert!(client.demotion().unwrap().starts_with("server 1"));
+    insert().await.unwrap();
+    // A second attempt on the silent replica would have made it unusable.
+    assert_eq!(client.problem(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unawaited_rows_reach_the_spool_while_an_insert_is_pending() {
+    let folder = tempfile::tempdir().unwrap();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let settings = settings(
+        folder.path(),
+        vec![format!("http://{}", silent.local_addr().unwrap())],
+    );
+    // The insert waits for a first probe, which never runs.
+    let client = Arc::new(Client::new(settings.connection.clone()));
+    let writer = Writer::new(
+        client,
+        Arc::new(MemoryNodes::new(NodeId(1), Boot(1))),
+        &settings,
+    );
+
+    writer.append(None, |rows| rows.extend(&reports(0..1)));
+    timeout(Duration::from_secs(3), Box::pin(writer.flush()))
+        .await
+        .unwrap_err();
+    assert!(writer.has_backlog());
 }
