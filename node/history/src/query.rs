@@ -276,20 +276,23 @@ impl QueryResult {
         }
     }
 
-    /// Removes the samples that `other` has too. A report that Umbel retries across a
+    /// Removes the samples and entries that `other` has too. A report that Umbel retries across a
     /// switch of backends is in both, with the same arrival time.
     #[must_use]
     pub fn without_copies_in(mut self, other: &Self) -> Self {
-        self.samples.retain(|sample| {
-            let first = other
-                .samples
-                .partition_point(|known| known.position < sample.position);
-            let later = other.samples.iter().skip(first);
-            !later
-                .take_while(|known| known.position == sample.position)
-                .any(|known| known == sample)
-        });
+        self.samples.retain(|sample| !other.has_sample(sample));
+        self.entries.retain(|entry| !other.entries.contains(entry));
         self
+    }
+
+    pub fn has_sample(&self, sample: &Sample) -> bool {
+        let first = self
+            .samples
+            .partition_point(|known| known.position < sample.position);
+        let later = self.samples.iter().skip(first);
+        later
+            .take_while(|known| known.position == sample.position)
+            .any(|known| known == sample)
     }
 
     /// Adds a name to the result of [`Query::Devices`]. The names are the keys of `first_changes`,

@@ -6,6 +6,7 @@ mod devices;
 pub(crate) mod erasure;
 pub(crate) mod handover;
 pub(crate) mod inherited;
+mod overlap;
 pub mod presence;
 mod recorder;
 mod restore_gaps;

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::{join, join_all};
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use umbel_actors::{
     FleetRouter,
     ports::BoxFuture,
@@ -18,6 +19,7 @@ use super::{
     archive::query::{ARCHIVE_TIMEOUT, QueryArchive},
     clickhouse::ClickHouseError,
     erasure::Erasures,
+    overlap::subtract_copies,
     restore_gaps::RestoreGaps,
 };
 use crate::{
@@ -34,6 +36,8 @@ pub const HEARTBEAT: &str = "$heartbeat";
 
 /// Slightly longer than a node's own query timeout. Calls to a node that is down fail immediately.
 const RPC_TIMEOUT: Duration = Duration::from_secs(20);
+/// Bounds the delay of a chart that covers a switch of backends.
+const OVERLAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The merged result of a history query.
 #[derive(Clone, Debug, Default)]
@@ -187,8 +191,21 @@ impl HistoryService {
             if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
                 match clickhouse.query(&query).await {
                     Ok(result) => {
-                        let result = result.without_copies_in(&all.answer);
+                        let mut result = result.without_copies_in(&all.answer);
+                        let read_both = |part: Query| self.query_backends(part);
+                        let correction =
+                            subtract_copies(&query, &all.answer, &mut result, &read_both);
+                        if timeout(OVERLAP_TIMEOUT, Box::pin(correction))
+                            .await
+                            .is_err()
+                        {
+                            tracing::warn!(
+                                "timed out comparing the history backends: an aggregate may count a retried report twice"
+                            );
+                        }
                         all.answer.merge(result, &query);
+                        // The node with the original may have missed the first query.
+                        all.answer.buckets.retain(|bucket| bucket.summary.count > 0);
                     },
                     Err(error) if clickhouse.is_recording() => return Err(unavailable(&error)),
                     // The embedded backend must work during an outage.
@@ -199,6 +216,17 @@ impl HistoryService {
                 }
             }
             Ok(all)
+        })
+    }
+
+    /// Returns the separate results of the embedded stores and of ClickHouse.
+    fn query_backends(&self, query: Query) -> BoxFuture<'_, Option<[QueryResult; 2]>> {
+        Box::pin(async move {
+            let clickhouse = self.cluster.0.history.clickhouse()?;
+            let embedded = Box::pin(self.gather_history(&query)).await.answer;
+            let remote = clickhouse.query(&query).await.ok()?;
+            let is_whole = embedded.exceeded.is_none() && remote.exceeded.is_none();
+            is_whole.then_some([embedded, remote])
         })
     }
 

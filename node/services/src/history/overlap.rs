@@ -1,0 +1,210 @@
+//! Corrects aggregates for the reports that both backends have, after a retry across a switch.
+//!
+//! The writer cannot prevent the copy, because the node with the original is restarting.
+
+use umbel_actors::ports::BoxFuture;
+use umbel_core::time::Timestamp;
+use umbel_history::{Bucket, Query, QueryResult, Sample, TimeRange};
+
+const PAGE: u32 = 10_000;
+/// Steps that narrow the overlap before raw samples are read. Whole hours can use the roll-ups.
+const NARROWING_STEPS: [u64; 2] = [3_600_000, 60_000];
+
+/// The results of the embedded stores and of ClickHouse, or `None` if a query has failed.
+type BothResults<'a> = BoxFuture<'a, Option<[QueryResult; 2]>>;
+
+/// Subtracts the copies from the buckets of `remote`, which must then be merged with `embedded`.
+/// Reads nothing unless both have the same bucket. Cancellation keeps the corrections so far.
+pub(super) async fn subtract_copies<'a>(
+    query: &Query,
+    embedded: &QueryResult,
+    remote: &mut QueryResult,
+    read_both: &(dyn Fn(Query) -> BothResults<'a> + Sync),
+) -> Option<()> {
+    let Query::Series {
+        devices,
+        metrics,
+        range,
+        step,
+        by_device,
+    } = query
+    else {
+        return None;
+    };
+    // A query for all metrics of a fleet in one step only lists their names.
+    if metrics.is_empty()
+        && devices.len() > 1
+        && !*by_device
+        && range.to.millis() <= range.from.millis().saturating_add(*step)
+    {
+        return None;
+    }
+
+    let mut window = shared_range(embedded, remote, *step, range.to)?;
+    for finer in NARROWING_STEPS {
+        let narrowing = Query::Series {
+            devices: devices.clone(),
+            metrics: metrics.clone(),
+            range: window,
+            step: finer,
+            by_device: false,
+        };
+        if finer < *step
+            && let Some([first, second]) = read_both(narrowing).await
+        {
+            window = shared_range(&first, &second, finer, window.to)?;
+        }
+    }
+
+    let mut after = None;
+    loop {
+        let page = Query::Samples {
+            devices: devices.clone(),
+            metrics: metrics.clone(),
+            range: window,
+            after,
+            limit: PAGE,
+        };
+        let [originals, candidates] = read_both(page).await?;
+        after = originals.cut.into_iter().chain(candidates.cut).min();
+        for sample in &candidates.samples {
+            // Both pages have the sample, so the next page starts after it.
+            if originals.has_sample(sample) {
+                subtract(remote, sample, range.from, *step, *by_device);
+            }
+        }
+        if after.is_none() {
+            return Some(());
+        }
+    }
+}
+
+/// The extremes stay valid, because the original has the same value.
+fn subtract(
+    result: &mut QueryResult,
+    sample: &Sample,
+    from: Timestamp,
+    step: u64,
+    by_device: bool,
+) {
+    let device = if by_device { sample.position.device } else { 0 };
+    let at = sample.position.at.millis();
+    let start = Timestamp::from_millis(at - at.saturating_sub(from.millis()) % step.max(1));
+    let found = result
+        .buckets
+        .binary_search_by_key(&(device, start, &*sample.metric), sort_key);
+    if let Some(bucket) = found.ok().and_then(|index| result.buckets.get_mut(index))
+        && bucket.summary.count > 0
+    {
+        bucket.summary.count -= 1;
+        bucket.summary.sum -= sample.value;
+    }
+}
+
+fn sort_key(bucket: &Bucket) -> (u32, Timestamp, &str) {
+    (bucket.device, bucket.at, &bucket.metric)
+}
+
+/// Returns the range that covers all buckets which both results have.
+fn shared_range(
+    first: &QueryResult,
+    second: &QueryResult,
+    step: u64,
+    end: Timestamp,
+) -> Option<TimeRange> {
+    let starts = first
+        .buckets
+        .iter()
+        .filter(|bucket| {
+            second
+                .buckets
+                .binary_search_by_key(&sort_key(bucket), sort_key)
+                .is_ok()
+        })
+        .map(|bucket| bucket.at);
+    let last = starts.clone().max()?;
+    Some(TimeRange {
+        from: starts.min()?,
+        to: Timestamp::from_millis(last.millis().saturating_add(step)).min(end),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use umbel_history::{Position, Summary};
+
+    use super::*;
+
+    /// Evaluates a query over samples of the value 2 at the given times. A page has one sample.
+    fn evaluate(times: &[u64], query: &Query) -> QueryResult {
+        let mut all = QueryResult::default();
+        for time in times {
+            let at = Timestamp::from_millis(*time);
+            let position = Position {
+                device: 0,
+                at,
+                received: at,
+            };
+            let mut one = QueryResult::default();
+            match query {
+                Query::Series { range, step, .. } if (range.from..range.to).contains(&at) => {
+                    one.buckets.push(Bucket {
+                        device: 0,
+                        at: Timestamp::from_millis(time - time % step),
+                        metric: "t".into(),
+                        summary: Summary::from_sample(2.0),
+                    });
+                },
+                Query::Samples { range, after, .. }
+                    if (range.from..range.to).contains(&at) && Some(position) > *after =>
+                {
+                    one.cut = Some(position);
+                    one.samples.push(Sample {
+                        position,
+                        metric: "t".into(),
+                        value: 2.0,
+                    });
+                },
+                _ => {},
+            }
+            all.merge(one, query);
+        }
+        all
+    }
+
+    #[tokio::test]
+    async fn a_report_in_both_backends_counts_once_in_aggregates() {
+        let stores = [
+            [5, 4_000_000, 4_000_001, 4_000_002],
+            [4_000_001, 4_000_002, 4_000_003, 9_000_000],
+        ];
+        let query = Query::Series {
+            devices: Vec::new(),
+            metrics: vec!["t".to_owned()],
+            range: TimeRange {
+                from: Timestamp::default(),
+                to: Timestamp::from_millis(86_400_000),
+            },
+            step: 86_400_000,
+            by_device: false,
+        };
+        let [mut embedded, mut remote] = stores.map(|times| evaluate(&times, &query));
+
+        let read_both = |part: Query| -> BothResults<'static> {
+            Box::pin(ready(Some(stores.map(|times| evaluate(&times, &part)))))
+        };
+        subtract_copies(&query, &embedded, &mut remote, &read_both)
+            .await
+            .unwrap();
+        embedded.merge(remote, &query);
+
+        let expected = Summary {
+            count: 6,
+            sum: 12.0,
+            ..Summary::from_sample(2.0)
+        };
+        assert_eq!(embedded.buckets[0].summary, expected);
+    }
+}
