@@ -47,7 +47,11 @@ pub(crate) fn merge_by_name<'a, T>(
 
 /// Names and specs of the built-in rules. A resource with the same name overrides one. Names and
 /// spec fields are sorted.
-pub(crate) const BUILT_IN: [(&str, &str); 8] = [
+pub(crate) const BUILT_IN: [(&str, &str); 9] = [
+    (
+        "certificates-expiring",
+        r#"{"description":"Device certificates expire soon. Renew them, or their devices cannot connect.","type":"certificate","within":"30d"}"#,
+    ),
     (
         "fleet-offline",
         r#"{"above":"30%","clear":"20%","description":"A large part of the fleet is offline.","for":"1m","min_devices":5,"severity":"critical","type":"offline"}"#,

@@ -12,6 +12,7 @@ mod credentials;
 mod crl;
 mod csr;
 mod device_key;
+mod expiry_log;
 mod fields;
 mod files;
 mod identity;

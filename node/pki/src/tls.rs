@@ -20,7 +20,7 @@ use rustls::{
 };
 use umbel_core::time::Timestamp;
 
-use crate::{validity::CLOCK_SKEW, version1::Version1};
+use crate::{expiry_log::ExpiryLog, validity::CLOCK_SKEW, version1::Version1};
 
 /// Signature schemes for client authentication, cheapest first.
 const SIGNATURES: [SignatureScheme; 9] = [
@@ -145,6 +145,7 @@ fn verifier(
         inner: builder.build()?,
         authorities,
         issuers,
+        expiry_log: ExpiryLog::default(),
     }))
 }
 
@@ -170,6 +171,7 @@ struct TolerantVerifier {
     inner: Arc<dyn ClientCertVerifier>,
     authorities: Arc<RootCertStore>,
     issuers: AcceptedIssuers,
+    expiry_log: ExpiryLog,
 }
 
 impl ClientCertVerifier for TolerantVerifier {
@@ -216,7 +218,7 @@ impl ClientCertVerifier for TolerantVerifier {
         {
             return Ok(ClientCertVerified::assertion());
         }
-        result
+        result.inspect_err(|_| self.expiry_log.record(leaf, now))
     }
 
     fn verify_tls12_signature(

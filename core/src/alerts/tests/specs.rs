@@ -160,3 +160,10 @@ fn a_rule_that_lost_changes_alerts_for_ten_minutes() {
     );
     assert!(finding(9).evidence.summary.contains("rule copy"));
 }
+
+#[test]
+fn a_built_in_rule_warns_a_month_before_certificates_expire() {
+    let rules = Fixture::default().catalog.alert_rules();
+    let expected = Condition::Certificate(Duration::from_hours(30 * 24));
+    assert_eq!(rules[&name("certificates-expiring")].condition, expected);
+}

@@ -205,9 +205,17 @@ async fn one_device_and_one_shadow_are_shown_in_full() {
     let device = r#"{"id":"a","state":"offline","flapping":true,"tags":{"k":"v"},
         "last_error":{"at":"x","message":"boom\u001b[2J"},"session":{"protocol":"5.0"}}"#;
     let shadow = r#"{"device":"a","name":"$classic","version":2,"desired":{"x":1},"reported":{},"delta":{"x":1}}"#;
-    let (url, _asked) = server(vec![(200, device), (200, shadow)]).await;
+    let certificates =
+        r#"{"items":[{"id":"c","status":"active","not_after":"2020-01-01T00:00:00Z"}]}"#;
+    let (url, _asked) = server(vec![(200, device), (200, certificates), (200, shadow)]).await;
     let out = ctl(&url, &["device", "a"]).await.expect("shown").out;
-    for expected in ["offline (flapping)", "k=v", "5.0", r"boom\u{1b}[2J"] {
+    for expected in [
+        "offline (flapping)",
+        "EXPIRED",
+        "k=v",
+        "5.0",
+        r"boom\u{1b}[2J",
+    ] {
         assert!(out.contains(expected), "{out}");
     }
     let out = ctl(&url, &["shadow", "get", "a"]).await.expect("shown").out;

@@ -391,7 +391,16 @@ fn certificate(one: &Value, style: Style) -> String {
     pairs(rows, style.is_colored)
 }
 
+/// The API keeps the status `active` after expiry.
+pub(super) fn is_expired(certificate: &Value) -> bool {
+    let expiry = certificate["not_after"].as_str().and_then(clock::parse);
+    certificate["status"] == "active" && expiry.is_some_and(|expiry| expiry < clock::now())
+}
+
 fn status(one: &Value) -> Cell {
+    if is_expired(one) {
+        return Cell::new("expired").colored(Color::Bad);
+    }
     let color = match one["status"].as_str() {
         Some("active") => Color::Good,
         Some("revoked" | "inactive") => Color::Bad,

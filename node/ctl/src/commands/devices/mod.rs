@@ -45,9 +45,7 @@ pub(super) async fn run(
     };
     match command {
         DeviceCommand::List(filter) => list_devices(client, &filter, style).await,
-        DeviceCommand::Get { id } => Ok(stdout_output(
-            style.render(&client.get(&path(&id), &[]).await?, show::device),
-        )),
+        DeviceCommand::Get { id } => Box::pin(get(client, &id, style)).await,
         DeviceCommand::Create(args) => create(client, args, style).await,
         DeviceCommand::Import(args) => Box::pin(import::run(client, &args, style)).await,
         DeviceCommand::Edit(args) => edit(client, args, style).await,
@@ -153,6 +151,26 @@ async fn edit(
         .send(Method::PATCH, &path(&id), &[], Some(patch.to_text()), None)
         .await?;
     Ok(stdout_output(style.render(&device, show::device)))
+}
+
+async fn get(client: &Client, id: &str, style: Style) -> Result<CommandOutput, CommandError> {
+    let device = client.get(&path(id), &[]).await?;
+    let mut out = style.render(&device, show::device);
+    if style.is_structured() {
+        return Ok(stdout_output(out));
+    }
+
+    let certificates = ["api", "v1", "devices", id, "certificates"];
+    let mut note = String::new();
+    match client.get(&certificates, &[]).await {
+        Ok(page) => out.push_str(&show::expired_certificates(&page, style)),
+        // Reading certificates needs a permission of its own.
+        Err(CommandError::Refused {
+            status: 403 | 404, ..
+        }) => {},
+        Err(failure) => note = format!("cannot check the device's certificates: {failure}\n"),
+    }
+    Ok(CommandOutput { out, note })
 }
 
 impl Fields {

@@ -5,6 +5,7 @@ use serde_json::Value;
 use crate::{
     clock,
     commands::{
+        certificates::is_expired,
         show::{Style, cell, entries, items, text},
         streams,
         table::{Cell, Color, columns, pairs},
@@ -43,7 +44,7 @@ pub(super) fn device(device: &Value, style: Style) -> String {
         ("state", presence(device)),
         ("since", cell(device, "since")),
         ("reason", cell(device, "reason")),
-        ("evidence", cell(device, "evidence")),
+        ("evidence", evidence(device)),
         ("last seen", cell(device, "last_seen")),
         ("last error", cell(&device["last_error"], "message")),
         ("type", cell(device, "type")),
@@ -107,6 +108,33 @@ pub(super) fn device(device: &Value, style: Style) -> String {
     pairs(rows, style.is_colored) + &streams::latest_values(&device["metrics"], style)
 }
 
+/// Lists the expired certificates of a device, unless it has used a valid one since.
+pub(super) fn expired_certificates(page: &Value, style: Style) -> String {
+    let time = |one: &Value, field: &str| one[field].as_str().and_then(clock::parse);
+    let valid = items(page, "items").filter(|one| one["status"] == "active" && !is_expired(one));
+    let last_valid_use = valid.filter_map(|one| time(one, "last_used")).max();
+
+    let rows: Vec<_> = items(page, "items")
+        .filter(|one| is_expired(one) && time(one, "last_used") >= last_valid_use)
+        .map(|one| vec![cell(one, "id").colored(Color::Bad), cell(one, "not_after")])
+        .collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    let table = columns(&["CERTIFICATE", "EXPIRED"], rows, style.is_colored);
+    format!("\n{table}The device cannot connect with an expired certificate. Install a new one.\n")
+}
+
+fn evidence(device: &Value) -> Cell {
+    Cell::new(match device["evidence"].as_str().unwrap_or_default() {
+        "farewell" => "disconnect or offline message",
+        "silence" => "timeout",
+        "gateway_gone" => "loss of the gateway node",
+        "owner_restarted" => "restart of the shard owner",
+        other => other,
+    })
+}
+
 fn presence(device: &Value) -> Cell {
     let state = text(&device["state"]);
     let color = match state.as_str() {
@@ -138,5 +166,14 @@ mod tests {
         let row = shown.lines().find(|row| row.contains("lookup failed"));
         assert!(row.is_some_and(|row| row.contains("metrics")), "{shown}");
         assert!(!device(&json!({}), Style::default()).contains("lookup failed"));
+    }
+
+    #[test]
+    fn an_expired_certificate_is_named_until_its_successor_is_used() {
+        let old = json!({"id": "ab12", "status": "active", "not_after": "2020-01-01T00:00:00Z"});
+        let new = json!({"status": "active", "last_used": "2020-02-01T00:00:00Z"});
+        let show = |page: Value| expired_certificates(&page, Style::default());
+        assert!(show(json!({"items": [old]})).contains("ab12"));
+        assert_eq!(show(json!({"items": [old, new]})), "");
     }
 }
