@@ -146,6 +146,11 @@ impl DeviceRule {
         }
     }
 
+    fn reported_total(&self, count: &GroupCount) -> u64 {
+        let awaited = self.concern.metric().map_or(0, |_| count.by_us);
+        count.population.saturating_sub(awaited)
+    }
+
     fn finding(
         &self,
         group: &str,
@@ -153,7 +158,7 @@ impl DeviceRule {
         mut count: GroupCount,
         named: &BTreeMap<String, AlertDeviceState>,
     ) -> Finding {
-        let (affected, population) = (count.affected, count.population);
+        let (affected, population) = (count.affected, self.reported_total(&count));
         let place = self.by.as_ref().map(|by| format!(" in {by} {group}"));
         let silent = named
             .iter()

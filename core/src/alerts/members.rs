@@ -43,7 +43,7 @@ impl AlertDeviceState {
             DeviceVerdict::Affected | DeviceVerdict::AffectedByCluster => Some(Self::Affected),
             DeviceVerdict::Uncertain => Some(Self::Recovering),
             DeviceVerdict::NoData => Some(Self::NoData),
-            DeviceVerdict::Healthy | DeviceVerdict::Uncounted => None,
+            DeviceVerdict::Healthy | DeviceVerdict::Uncounted | DeviceVerdict::Awaited => None,
         }
     }
 }

@@ -72,6 +72,9 @@ pub enum DeviceVerdict {
     NoData,
     /// The device does not send the metric and is excluded from the total.
     Uncounted,
+    /// The shard owner is too new to know whether the device sends the metric. Thresholds count it as healthy, so that the first
+    /// value after a failover is not 100%. The reported total excludes it.
+    Awaited,
 }
 
 /// The state of a device, apart from its latest value.
@@ -155,6 +158,7 @@ impl DeviceCondition {
             },
             _ if history.is_tracked => DeviceVerdict::NoData,
             (None, Some(_)) if is_old => DeviceVerdict::Uncounted,
+            (None, Some(_)) => DeviceVerdict::Awaited,
             _ => DeviceVerdict::Healthy,
         }
     }
@@ -231,7 +235,8 @@ pub struct GroupCount {
     /// All counted devices.
     pub population: u64,
     pub affected: u64,
-    /// Affected devices whose connection the cluster lost or closed.
+    /// Affected devices whose connection the cluster lost or closed. A `metric` rule has none, and counts its
+    /// [`DeviceVerdict::Awaited`] devices here, because the wire format is fixed.
     pub by_us: u64,
     /// Devices that may be affected.
     pub unsure: u64,
@@ -248,7 +253,11 @@ impl GroupCount {
         Self {
             population: 1,
             affected: is_affected.into(),
-            by_us: (verdict == DeviceVerdict::AffectedByCluster).into(),
+            by_us: matches!(
+                verdict,
+                DeviceVerdict::AffectedByCluster | DeviceVerdict::Awaited
+            )
+            .into(),
             unsure: matches!(verdict, DeviceVerdict::Uncertain | DeviceVerdict::NoData).into(),
             examples: Vec::from_iter(is_affected.then(|| device.to_owned())),
         }

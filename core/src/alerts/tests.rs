@@ -384,7 +384,7 @@ fn a_metric_has_hysteresis_and_missing_data_does_not_resolve() {
     assert_eq!(report(&mut world, 80.5), [State::Firing]);
     assert_eq!(
         world.all()[0].evidence.summary,
-        "1 of 2 devices (50%) has t above 80"
+        "1 of 1 devices (100%) has t above 80"
     );
     world.latest.clear();
     world.run(8);

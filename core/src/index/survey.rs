@@ -30,6 +30,7 @@ impl VerdictSets {
             DeviceVerdict::Healthy => {},
             DeviceVerdict::Uncertain => add(&mut self.unsure),
             DeviceVerdict::Uncounted => add(&mut self.uncounted),
+            DeviceVerdict::Awaited => add(&mut self.by_us),
             DeviceVerdict::NoData => {
                 add(&mut self.unsure);
                 add(&mut self.no_data);
@@ -164,9 +165,7 @@ impl Index {
             return;
         }
         (count.affected, count.unsure) = (among(&sorted.affected), among(&sorted.unsure));
-        if count.affected > 0 {
-            count.by_us = among(&sorted.by_us);
-        }
+        count.by_us = among(&sorted.by_us);
         if count.affected > 0 && !groups.has_examples(value) {
             let mut affected = BitSet::default();
             holders.add_to(&mut affected);

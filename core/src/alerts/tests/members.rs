@@ -163,3 +163,11 @@ fn the_cloud_expects_no_metrics_from_a_device_at_a_site() {
         ["[FIRING] 1 of 1 devices (100%) has sent no t for 5s"]
     );
 }
+
+#[test]
+fn a_new_owner_reports_only_devices_with_the_metric_but_fires_cautiously() {
+    let mut world = metric_fixture(10, r#","above":"15%""#);
+    assert_eq!(world.report(0, 95.0), []);
+    assert_eq!(world.report(1, 95.0), [State::Firing]);
+    assert_eq!(world.all()[0].evidence.population, Some(2));
+}
