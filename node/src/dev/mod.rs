@@ -322,7 +322,7 @@ fn cluster_welcome(members: &[many::Member], devices: usize) -> String {
          Umbel is ready: {count} nodes accept clients. A line below says when every shard has its replicas.\n\n\
          {lines}\n\n\
          See it:\n\
-         \x20 umbel ctl --server http://{http} nodes --watch\n\
+         \x20 umbel ctl --server http://{http} node list --watch\n\
          \x20 mosquitto_sub -h 127.0.0.1 -p {one} -t '$aws/things/{thing}/shadow/update/#' -v\n\
          \x20 mosquitto_pub -h 127.0.0.1 -p {other} -t '$aws/things/{thing}/shadow/update' -m '{{\"state\":{{\"desired\":{{\"interval\":5}}}}}}'\n",
         http = first.at.http,

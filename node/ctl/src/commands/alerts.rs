@@ -230,12 +230,20 @@ fn state(of: &Value) -> Cell {
     })
 }
 
+fn field(alert: &Value, name: &str) -> Cell {
+    match (name, alert[name].as_str()) {
+        ("cause", Some("ours")) => Cell::new("cluster"),
+        ("cause", Some("theirs")) => Cell::new("devices"),
+        _ => cell(alert, name),
+    }
+}
+
 fn show_all(body: &Value, style: Style) -> String {
     let head = [
         "ID", "STATE", "SEVERITY", "RULE", "SINCE", "CAUSE", "SUMMARY",
     ];
     let rows = items(body, "items").map(|alert| {
-        let rest = ["severity", "rule", "since", "cause", "summary"].map(|name| cell(alert, name));
+        let rest = ["severity", "rule", "since", "cause", "summary"].map(|name| field(alert, name));
         [cell(alert, "id"), state(alert)]
             .into_iter()
             .chain(rest)
@@ -259,7 +267,7 @@ fn show_one(alert: &Value, style: Style) -> String {
     let known = names
         .into_iter()
         .filter(|(_, member)| alert.get(member).is_some());
-    rows.extend(known.map(|(label, member)| (label, cell(alert, member))));
+    rows.extend(known.map(|(label, member)| (label, field(alert, member))));
     let examples: Vec<_> = items(alert, "examples").map(text).collect();
     rows.extend((!examples.is_empty()).then(|| ("examples", Cell::new(&examples.join(", ")))));
     let steps = items(alert, "timeline").map(|step| {

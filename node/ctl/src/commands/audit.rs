@@ -89,7 +89,7 @@ fn time(text: &str) -> Result<Timestamp, String> {
 
 fn show(body: &Value, style: Style) -> String {
     let head = [
-        "AT", "BY", "DID", "TO", "NAME", "DEVICE", "STATUS", "FROM", "CHANGE",
+        "AT", "BY", "ACTION", "KIND", "NAME", "DEVICE", "STATUS", "FROM", "CHANGE",
     ];
     let rows = items(body, "items").map(|entry| {
         let status = entry["status"].as_u64().unwrap_or_default();

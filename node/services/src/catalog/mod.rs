@@ -49,7 +49,7 @@ pub enum Refused {
     Forbidden(#[from] EscalationError),
     /// The meta group has no quorum: nothing was changed.
     #[error(
-        "the cluster has no quorum, so it cannot accept changes: start the nodes that `umbel ctl node list` shows as down"
+        "the cluster has no quorum: start the nodes that `umbel ctl node list` shows as down, or run `umbel cluster recover` if they are lost for good"
     )]
     NoQuorum,
     /// The leader's disk is full: nothing was changed.

@@ -70,7 +70,9 @@ fn nodes(body: &Value) -> (&'static str, String) {
         .map(|node| format!("node {} is {}", node["id"], text(&node["state"])))
         .collect();
     let all = items(body, "items").count();
-    let up = format!("{} of {all} up", all - problems.len());
+    let responding = items(body, "items")
+        .filter(|node| node["state"] != "down" && node["state"] != "unreachable");
+    let up = format!("{} of {all} up", responding.count());
     let warnings = items(body, "items")
         .filter(|node| node["state"] == "up")
         .flat_map(|node| {
@@ -212,4 +214,16 @@ fn table(body: &Value, style: Style) -> String {
             cluster.collect(),
             style.is_colored,
         )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_degraded_node_counts_as_up() {
+        let all = ["degraded", "down", "unreachable"].map(|state| json!({"state": state}));
+        let (_, detail) = nodes(&json!({"items": all}));
+        assert!(detail.starts_with("1 of 3 up"), "{detail}");
+    }
 }
