@@ -169,6 +169,11 @@ fn a_preview_shows_what_a_rule_would_match_and_stores_nothing() {
         assert_eq!(preview(rule, 200)["firing"], firing, "{stream}");
     }
     assert_eq!(preview(rule("kelvin"), 200)["metric_devices"], 0);
+    let dry_run = ("PUT", "alert-rules/new?dry_run=true");
+    let warnings =
+        |metric| send(at, dry_run, &json!({"spec": rule(metric)}), 201)["warnings"].take();
+    eventually("a warning", || warnings("kelvin").is_array().then_some(()));
+    assert!(warnings("celsius").is_null());
     assert_eq!(preview(json!({"type": "certificate"}), 200)["firing"], 0);
     assert_eq!(
         preview(json!({"type": "metric"}), 400)["errors"][0]["pointer"],

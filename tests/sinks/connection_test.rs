@@ -42,3 +42,34 @@ fn testing_a_bridge_does_not_disconnect_it() {
     );
     api.test("hub", false, "no connection");
 }
+
+#[test]
+fn an_unsaved_sink_is_tested_and_saving_it_warns() {
+    let node = Node::start();
+    let endpoint = Receiver::start(|_, _| Some((200, "")));
+    let api = Api(node.at.http);
+    let spec = json!({"type": "webhook", "url": endpoint.url("/hook"), "secret": "whsec_dGhlIGtleSBvZiB0aGUgdGVzdA=="});
+    assert_eq!(api.send("POST", "sink-tests", &spec).json()["ok"], true);
+    assert!(
+        endpoint.received("/hook")[0]
+            .headers
+            .contains_key("webhook-signature")
+    );
+    assert_eq!(api.get("sinks")["items"], json!([]));
+    let invalid = api.send(
+        "POST",
+        "sink-tests",
+        &json!({"type": "webhook", "url": "x"}),
+    );
+    assert_eq!(invalid.json()["errors"][0]["pointer"], "#/spec/url");
+
+    for path in ["sinks/hook?dry_run=true", "sinks/hook"] {
+        let saved = api.send("PUT", path, &spec).json();
+        assert!(
+            saved["warnings"].to_string().contains("no input"),
+            "{saved}"
+        );
+    }
+    let stored = api.get("sinks/hook");
+    assert!(stored["warnings"].is_array() && stored["status"]["warning"].is_string());
+}

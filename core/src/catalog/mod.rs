@@ -21,6 +21,7 @@ mod secret;
 mod status;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 pub use crate::resource::{
     BYTES_MAX, Catalog, ChangeError, EVENTS_SETTING, EventType, HOLD_SETTING, InvalidField, Kind,

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The fields that the API adds to a resource.
-const READ_ONLY_FIELDS: [&str; 7] = [
+const READ_ONLY_FIELDS: [&str; 8] = [
     "revision",
     "changed_at",
     "changed_by",
@@ -30,6 +30,7 @@ const READ_ONLY_FIELDS: [&str; 7] = [
     "status",
     "hidden_by",
     "last_used_at",
+    "warnings",
 ];
 /// Maximum nesting of document lists.
 const LIST_DEPTH_MAX: usize = 4;

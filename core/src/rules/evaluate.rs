@@ -389,7 +389,7 @@ fn set<'a>(
     Some(())
 }
 
-fn apply<'a>(
+pub(super) fn apply<'a>(
     operator: Operator,
     left: Option<&Value<'a>>,
     right: Option<&Value<'a>>,

@@ -18,6 +18,7 @@ mod taint;
 pub(crate) mod tests;
 mod value;
 mod wanted;
+mod warning;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;

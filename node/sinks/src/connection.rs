@@ -172,10 +172,11 @@ pub(crate) async fn connect(
 pub(crate) async fn test(
     name: &Name,
     resource: Option<&str>,
+    definition: BoxFuture<'_, Result<DecryptedSink, String>>,
     host: Arc<dyn Host>,
     id: RecordId,
 ) -> Result<String, String> {
-    let DecryptedSink { sink, cluster } = host.open(name.clone()).await?;
+    let DecryptedSink { sink, cluster } = definition.await?;
     let tls = sink.tls.as_ref();
     match sink.target {
         Target::Kafka(target) => kafka::Producer::test(target, tls).await,

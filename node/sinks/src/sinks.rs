@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::{Mutex, RwLock};
 use ring::rand::{SystemRandom, generate};
 use tokio::{
@@ -36,7 +36,7 @@ use crate::{
     aws, bridge, connection,
     delivery::Delivery,
     format,
-    host::Host,
+    host::{DecryptedSink, Host},
     queue::{
         Queue,
         handover::Backlog,
@@ -215,6 +215,17 @@ impl Sinks {
     /// Tests the connection from this node to the destination of a sink. Both results describe what happened.
     /// `resource` is the function or queue of a rule's action.
     pub async fn test(&self, sink: &Name, resource: Option<&str>) -> Result<String, String> {
+        self.test_definition(sink, resource, self.host.open(sink.clone()))
+            .await
+    }
+
+    /// Like [`Self::test`], for a definition that need not be stored.
+    pub async fn test_definition(
+        &self,
+        sink: &Name,
+        resource: Option<&str>,
+        definition: BoxFuture<'_, Result<DecryptedSink, String>>,
+    ) -> Result<String, String> {
         let Ok(_permit) = self.tests.try_acquire() else {
             return Err(format!(
                 "{TESTS_MAX} other tests are running on this node: retry later"
@@ -224,7 +235,13 @@ impl Sinks {
             run: self.run,
             number: self.numbers.fetch_add(1, Ordering::Relaxed),
         };
-        let test = Box::pin(connection::test(sink, resource, Arc::clone(&self.host), id));
+        let test = Box::pin(connection::test(
+            sink,
+            resource,
+            definition,
+            Arc::clone(&self.host),
+            id,
+        ));
         let result = timeout(TEST_TIMEOUT, test).await;
         result.map_err(|_elapsed| format!("the test timed out after {TEST_TIMEOUT:?}"))?
     }

@@ -340,3 +340,25 @@ fn a_webhook_can_name_the_header_of_its_key() {
         );
     }
 }
+
+#[test]
+fn a_sink_without_input_has_a_warning() {
+    for (stream, is_rule_disabled, warns) in [
+        ("telemetry", true, false),
+        ("device-events", true, false),
+        ("telemtry", true, true),
+        ("telemtry", false, false),
+    ] {
+        let mut world = Fixture::default();
+        let spec = format!(r#"{{"type":"kafka","brokers":"b","topic":"t","streams":"{stream}"}}"#);
+        world.put(Kind::Sink, "s", &spec).unwrap();
+        let rule = format!(
+            r#"{{"sql":"SELECT *","disabled":{is_rule_disabled},"actions":[{{"type":"sink","sink":"s"}}]}}"#
+        );
+        world.put(Kind::Rule, "r", &rule).unwrap();
+
+        let stored = world.catalog.get(Kind::Sink, &name("s")).unwrap();
+        let warning = world.catalog.warning(Kind::Sink, &name("s"), stored);
+        assert_eq!(warning.is_some(), warns, "{spec} {rule}");
+    }
+}

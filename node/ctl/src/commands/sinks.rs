@@ -147,11 +147,16 @@ pub(super) fn table(body: &Value, style: Style) -> String {
             Some("failing") => Color::Bad,
             _ => Color::Warning,
         };
+        let state = if status["state"] == "ok" && status["warning"].is_string() {
+            Cell::new("no input").colored(Color::Warning)
+        } else {
+            cell(status, "state").colored(color)
+        };
         let lag = status["lag_seconds"].as_f64().unwrap_or_default();
         let mut cells = vec![
             cell(one, "name"),
             cell(&one["spec"], "type"),
-            cell(status, "state").colored(color),
+            state,
             cell(status, "waiting"),
             Cell::new(&format!("{lag:.0}s")),
         ];

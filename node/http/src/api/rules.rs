@@ -74,7 +74,7 @@ struct RuleAction {
     /// The topic, with `${expression}` placeholders. For a sink, the default is the topic of the message.
     #[schema(required = false)]
     topic: String,
-    /// The quality of service. Default: 0.
+    /// 0 delivers at most once, and 1 at least once. Default: 0.
     #[schema(required = false, maximum = 1)]
     qos: u8,
     /// The name of the sink.

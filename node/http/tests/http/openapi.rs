@@ -211,6 +211,7 @@ async fn the_api_describes_itself_in_openapi_3_1() {
             "/api/v1/silences",
             "/api/v1/silences/{name}",
             "/api/v1/silences/{name}/revisions",
+            "/api/v1/sink-tests",
             "/api/v1/sinks",
             "/api/v1/sinks/{name}",
             "/api/v1/sinks/{name}/dead-letters",

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
-use umbel_actors::{FleetRouter, Refused, ports::BoxFuture, tasks::TaskHandle};
+use tokio::{sync::Semaphore, time::timeout};
+use umbel_actors::{AlertStore, FleetRouter, Refused, ports::BoxFuture, tasks::TaskHandle};
 use umbel_core::{
     alerts::{
         Bound, Condition, Delivery, DeviceCondition, DeviceRule, Evaluation, GroupSizes, Probe,
@@ -36,8 +37,12 @@ const ANY_VALUE: Bound = Bound {
     clear: f64::MIN,
 };
 const ANY_AGE: Duration = Duration::from_hours(365 * 24);
+/// Limits of the check for unreported metrics, which scans the selected devices.
+const METRIC_CHECKS_MAX: usize = 2;
+const METRIC_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct AlertService {
+    metric_checks: Semaphore,
     pub(crate) sources: Sources,
     pub(crate) sender: Arc<Sender>,
 }
@@ -46,6 +51,7 @@ impl AlertService {
     pub(crate) fn new(catalog: &CatalogService, router: &FleetRouter, sinks: &SinkService) -> Self {
         let outbox = Arc::clone(&sinks.cluster.0.broker);
         Self {
+            metric_checks: Semaphore::new(METRIC_CHECKS_MAX),
             sender: Sender::new(&catalog.store, router, outbox, &catalog.clock),
             sources: Sources {
                 catalog: Arc::clone(&catalog.store),
@@ -85,8 +91,31 @@ impl AlertService {
         let all = groups.counts.keys().cloned().collect();
         Ok(Preview {
             evaluation: rule.evaluate(groups, missing, &mut GroupSizes::default(), &all),
-            metric_devices: metric_devices(question, probe).await,
+            metric_devices: metric_devices(&question.store, probe).await,
         })
+    }
+
+    /// Returns a warning if no selected device is known to report the metric of a rule.
+    pub fn metric_warning(&self, rule: Rule) -> BoxFuture<'_, Option<String>> {
+        let check = async move {
+            let Condition::Devices(devices) = &rule.condition else {
+                return None;
+            };
+            let metric = devices.concern.metric()?;
+            let sources = &self.sources;
+            let now = sources.clock.shared();
+            let probe = sources
+                .catalog
+                .read(|catalog| devices.probe(&rule.name, catalog, &[], now).ok())?;
+
+            let _permit = self.metric_checks.acquire().await.ok()?;
+            let store = sources.router.alerts().ok()?;
+            let reporting = Box::pin(metric_devices(&store, probe)).await?;
+            (reporting == 0).then(|| {
+                format!("No selected device has recently reported the metric `{metric}`. Check its spelling and the `devices` query.")
+            })
+        };
+        Box::pin(async move { timeout(METRIC_CHECK_TIMEOUT, check).await.ok()? })
     }
 
     /// Sends one test notification from this node; `None` if there is no such channel.
@@ -119,7 +148,7 @@ impl AlertService {
     }
 }
 
-async fn metric_devices(question: &EvaluationRequest, probe: Probe) -> Option<u64> {
+async fn metric_devices(store: &AlertStore, probe: Probe) -> Option<u64> {
     let concern = DeviceCondition::Metric {
         name: probe.concern.metric()?.to_owned(),
         bound: ANY_VALUE,
@@ -130,10 +159,6 @@ async fn metric_devices(question: &EvaluationRequest, probe: Probe) -> Option<u6
         by: None,
         concern,
     };
-    let (groups, missing) = question
-        .store
-        .survey(&probe, &question.tracked)
-        .await
-        .ok()?;
+    let (groups, missing) = store.survey(&probe, &BTreeSet::new()).await.ok()?;
     (missing == 0).then(|| groups.counts.values().map(|count| count.affected).sum())
 }

@@ -8,12 +8,16 @@ use std::{collections::BTreeMap, time::Duration};
 
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
+    catalog::Resource,
     ids::{Name, NodeId},
     sinks::{DeadLetter, Status},
 };
 
 use self::rpc::{DeleteDeadLetters, GetSinkStatuses, ListDeadLetters, RetryDeadLetters};
-use crate::cluster::{ClusterService, rpc::WireRequest};
+use crate::{
+    catalog::CatalogService,
+    cluster::{ClusterService, rpc::WireRequest},
+};
 
 pub use self::runner::{SinkRunner, SinkSettings, check};
 
@@ -81,6 +85,25 @@ impl SinkService {
                 self.cluster.0.nodes.me(),
                 self.cluster.0.sinks.test(&sink, None).await,
             )
+        })
+    }
+
+    /// Like [`Self::test`], for a resource that is not stored. Its secrets must be encrypted.
+    pub fn test_unsaved<'a>(
+        &'a self,
+        catalog: &'a CatalogService,
+        name: &'a Name,
+        resource: &'a Resource,
+    ) -> BoxFuture<'a, (NodeId, Result<String, String>)> {
+        Box::pin(async move {
+            let definition = Box::pin(runner::decrypt(&catalog.store, name, resource));
+            let result = self
+                .cluster
+                .0
+                .sinks
+                .test_definition(name, None, definition)
+                .await;
+            (self.cluster.0.nodes.me(), result)
         })
     }
 

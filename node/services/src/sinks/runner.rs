@@ -166,6 +166,33 @@ pub fn check(catalog: &CatalogStore, change: &Change) -> Result<(), ChangeError>
     }
 }
 
+/// Prepares a sink for connecting.
+pub(super) async fn decrypt(
+    catalog: &CatalogStore,
+    name: &Name,
+    resource: &Resource,
+) -> Result<DecryptedSink, String> {
+    // Every connection of a sink or a bridge starts here.
+    umbel_web::outbound::check()?;
+    let key = catalog
+        .encryption_key()
+        .await
+        .map_err(|error| error.to_string())?;
+    let opened = secrets::decrypt_secrets(catalog, Kind::Sink, name, resource);
+    let opened = opened.map_err(|unopened| unopened.to_string())?;
+
+    // Derive the name from the key, which is unique per cluster. A standalone node has no
+    // cluster ID.
+    let key = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
+    let name = hmac::sign(&key, b"the name of this cluster for bridges");
+    let mut cluster = hex::encode(name);
+    cluster.truncate(12);
+    Ok(DecryptedSink {
+        sink: Sink::from_resource(&opened).map_err(|fault| fault.detail)?,
+        cluster,
+    })
+}
+
 /// Uses weak references to avoid a cycle: the broker owns the sinks.
 struct SinkHost {
     me: NodeId,
@@ -199,27 +226,10 @@ impl Host for SinkHost {
 
     fn open(&self, sink: Name) -> BoxFuture<'_, Result<DecryptedSink, String>> {
         Box::pin(async move {
-            // Every connection of a sink or a bridge starts here.
-            umbel_web::outbound::check()?;
             let catalog = self.catalog.upgrade().ok_or(STOPPING)?;
-            let key = catalog
-                .encryption_key()
-                .await
-                .map_err(|error| error.to_string())?;
             let stored = catalog.read(|catalog| catalog.get(Kind::Sink, &sink).cloned());
             let stored = stored.ok_or("the sink was deleted")?;
-            let opened = secrets::decrypt_secrets(catalog.as_ref(), Kind::Sink, &sink, &stored);
-            let opened = opened.map_err(|unopened| unopened.to_string())?;
-            // Derive the name from the key, which is unique per cluster. A standalone node has no
-            // cluster ID.
-            let key = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
-            let name = hmac::sign(&key, b"the name of this cluster for bridges");
-            let mut cluster = hex::encode(name);
-            cluster.truncate(12);
-            Ok(DecryptedSink {
-                sink: Sink::from_resource(&opened).map_err(|fault| fault.detail)?,
-                cluster,
-            })
+            decrypt(&catalog, &sink, &stored).await
         })
     }
 

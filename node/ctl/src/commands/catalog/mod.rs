@@ -81,7 +81,7 @@ pub(super) async fn get(
         let found = client.document(&path, &[]).await?;
         return Ok(CommandOutput {
             out: show::resource(&found, style)?,
-            note: show::override_note(&found),
+            note: show::override_note(&found) + &show::notes(&Value::from(found)),
         });
     }
     let path = ["api", "v1", kind.plural()];
@@ -171,13 +171,14 @@ pub(super) async fn apply_documents(
     let mut progress = Progress::start();
     let mut done = Vec::new();
     let mut refused = Vec::new();
-    // New tokens are shown once, on standard error, because standard output may be a table or JSON.
-    let mut tokens = String::new();
+    let mut idle_sinks = Vec::new();
+    // New tokens and warnings go to standard error, because standard output may be a table or JSON.
+    let mut notes = String::new();
     // Resources never depend on their own kind, and earlier kinds are already applied.
     for same in plan.steps.chunk_by(|one, next| one.kind() == next.kind()) {
         let sent = same.iter().map(async |step| {
             if step.is_unchanged() && !step.has_secret {
-                return (step, Ok(("unchanged", None)));
+                return (step, Ok(("unchanged", String::new())));
             }
             (step, put(client, step).await)
         });
@@ -189,11 +190,12 @@ pub(super) async fn apply_documents(
                 plan.steps.len()
             ));
             match answer {
-                Ok((outcome, token)) => {
+                Ok((outcome, note)) => {
                     done.push((step, outcome));
-                    if let Some(token) = token {
-                        let name = &step.document.name;
-                        tokens.extend([format!("token {name}, shown this once: {token}\n")]);
+                    if step.kind() == Kind::Sink && !note.is_empty() {
+                        idle_sinks.push(&step.document.name);
+                    } else {
+                        notes.push_str(&note);
                     }
                 },
                 // Other resources may still succeed.
@@ -205,7 +207,7 @@ pub(super) async fn apply_documents(
                     return Err(aborted_error(
                         &done,
                         all,
-                        &format!("{tokens}{failure}"),
+                        &format!("{notes}{failure}"),
                         &failure,
                         style,
                     ));
@@ -213,11 +215,12 @@ pub(super) async fn apply_documents(
             }
         }
     }
+    notes += &Box::pin(sink_warnings(client, &idle_sinks)).await;
     let out = show::applied(&done, style);
     let Some((status, _)) = refused.first() else {
         return Ok(CommandOutput {
             out: stdout_output(out).out,
-            note: tokens,
+            note: notes,
         });
     };
     let status = *status;
@@ -225,8 +228,22 @@ pub(super) async fn apply_documents(
     Err(CommandError::Partial {
         shown: out,
         status,
-        refused: format!("{tokens}{}", refused.join("\n")),
+        refused: format!("{notes}{}", refused.join("\n")),
     })
+}
+
+/// Reads warnings again, because the rules and streams that feed a sink are applied after it.
+async fn sink_warnings(client: &Client, sinks: &[&Name]) -> String {
+    let mut warnings = String::new();
+    for name in sinks {
+        if let Ok(sink) = client
+            .get(&["api", "v1", "sinks", name.as_str()], &[])
+            .await
+        {
+            warnings.push_str(&show::notes(&sink));
+        }
+    }
+    warnings
 }
 
 /// Builds the error for an aborted apply. Confirmed changes remain.
@@ -247,8 +264,8 @@ fn aborted_error(
     }
 }
 
-/// Creates or replaces a resource. Returns the outcome and any token generated for it.
-async fn put(client: &Client, step: &Step) -> Result<(&'static str, Option<String>), CommandError> {
+/// Creates or replaces a resource. Returns the outcome and the text for standard error.
+async fn put(client: &Client, step: &Step) -> Result<(&'static str, String), CommandError> {
     let Document {
         kind, name, spec, ..
     } = &step.document;
@@ -265,14 +282,13 @@ async fn put(client: &Client, step: &Step) -> Result<(&'static str, Option<Strin
         } = client
             .request(Method::PUT, &path, &[], Some(body.clone()), None)
             .await?;
-        let token = body.get("token").and_then(Value::as_str);
-        let token = token.map(str::to_owned);
+        let note = show::notes(&body);
         match status {
-            201 => return Ok(("created", token)),
+            201 => return Ok(("created", note)),
             200 if body.get("revision").and_then(Value::as_u64) == Some(step.revision) => {
-                return Ok(("unchanged", token));
+                return Ok(("unchanged", note));
             },
-            200 => return Ok(("changed", token)),
+            200 => return Ok(("changed", note)),
             // A large catalog exceeds the per-minute rate limit.
             429 if begun.elapsed() < RATE_LIMIT_TIMEOUT => {
                 attempt = 0;

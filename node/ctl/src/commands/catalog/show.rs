@@ -108,6 +108,21 @@ pub(super) fn override_note(found: &Json) -> String {
     format!("it is in the catalog, and {place} defines the same name and takes precedence there\n")
 }
 
+/// Formats the new token and the warnings of a resource, for standard error.
+pub(super) fn notes(resource: &Value) -> String {
+    let label = format!("{} {}", text(&resource["kind"]), text(&resource["name"]));
+    let token = resource["token"]
+        .as_str()
+        .map(|token| format!("{label}, shown this once: {token}\n"));
+    let warnings = items(resource, "warnings").map(|warning| {
+        format!(
+            "warning: {label}: {}\n",
+            escape_lines(&text(warning)).trim_end()
+        )
+    });
+    token.into_iter().chain(warnings).collect()
+}
+
 /// Formats user sessions as a table.
 pub(super) fn sessions(body: &Value, style: Style) -> String {
     let members = ["id", "user", "made_at", "ends_at", "address", "agent"];

@@ -1,7 +1,7 @@
 //! The verbs that all resource kinds share.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 use umbel_core::catalog::Kind;
 
 use super::{
@@ -218,12 +218,9 @@ impl Write<'_> {
         let written = client
             .send(method, &path, &[], Some(body), revision)
             .await?;
-        let token = written.get("token").and_then(Value::as_str);
         Ok(CommandOutput {
             out: style.render(&written, |_, _| format!("{kind} {name} {outcome}\n")),
-            note: token
-                .map(|token| format!("token {name}, shown this once: {token}\n"))
-                .unwrap_or_default(),
+            note: super::show::notes(&written),
         })
     }
 }

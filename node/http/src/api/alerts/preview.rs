@@ -6,21 +6,15 @@ use serde_json::{Map, Value};
 use umbel_core::{
     access::{self, AccessScope, Area},
     alerts::{Finding, Level, Rule},
-    catalog::{Change, Conditions, Decision, Kind, Verb, decide},
-    escalation,
+    catalog::Kind,
     ids::Name,
 };
-use umbel_services::access::{Grantor, Principal};
+use umbel_services::access::Principal;
 use utoipa::ToSchema;
 
 use super::model::AlertRuleSpec;
 use crate::{
-    api::{
-        Context,
-        body::JsonBody,
-        catalog::{problem, read},
-        openapi::problems::ChangeErrors,
-    },
+    api::{Context, body::JsonBody, catalog::unsaved, openapi::problems::ChangeErrors},
     audit,
     problem::{Kind as ProblemKind, Problem},
 };
@@ -116,7 +110,15 @@ pub(crate) async fn preview(
         let detail = "a preview covers the whole fleet: you need permission to read all alerts";
         return Err(Problem::new(ProblemKind::Forbidden).with_detail(detail));
     }
-    let rule = validate(&context, &principal, request).await?;
+
+    let name = request
+        .name
+        .unwrap_or_else(|| Name::parse("preview").expect("a valid name"));
+    let resource =
+        unsaved::validate(&context, &principal, Kind::AlertRule, &name, request.spec).await?;
+    let rule =
+        Rule::from_resource(&name, &resource).ok_or_else(|| Problem::new(ProblemKind::Internal))?;
+
     let service = &context.services.alerts;
     let preview = service.preview(rule).await?;
     let mut findings = preview.evaluation.findings;
@@ -133,40 +135,4 @@ pub(crate) async fn preview(
         incomplete: preview.evaluation.incomplete,
     };
     Ok((Extension(audit::Change::Nothing), Json(preview)))
-}
-
-/// Runs the checks that saving the rule would run.
-async fn validate(
-    context: &Context,
-    principal: &Principal,
-    request: AlertPreviewRequest,
-) -> Result<Rule, Problem> {
-    let change = Change {
-        kind: Kind::AlertRule,
-        name: request
-            .name
-            .unwrap_or_else(|| Name::parse("preview").expect("a valid name")),
-        verb: Verb::Replace(Value::Object(request.spec).to_string()),
-        conditions: Conditions::default(),
-        by: principal.name.to_string(),
-    };
-    let services = &context.services;
-    Grantor::new(services, &principal.rights).check(escalation::Grant::Change(&change))?;
-    let refused = |why| problem(why, &Conditions::default());
-    let change = services
-        .catalog
-        .prepare(change)
-        .await
-        .map_err(refused)?
-        .change;
-    let rule = read(context, |catalog| {
-        decide(catalog, &change, 0, services.clock.wall()).map(|decision| match decision {
-            Decision::Put(resource) => Rule::from_resource(&change.name, &resource),
-            Decision::Keep(_) | Decision::Delete => {
-                Rule::from_resource(&change.name, catalog.get(change.kind, &change.name)?)
-            },
-        })
-    });
-    rule.map_err(|why| refused(why.into()))?
-        .ok_or_else(|| Problem::new(ProblemKind::Internal))
 }

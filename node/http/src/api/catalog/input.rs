@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Permitted top-level fields. The read-only ones are ignored on input.
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
     "kind",
     "name",
     "spec",
@@ -29,6 +29,7 @@ const FIELDS: [&str; 10] = [
     "status",
     "hidden_by",
     "last_used_at",
+    "warnings",
 ];
 
 /// The desired state of a resource, or a patch.

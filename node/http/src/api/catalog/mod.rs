@@ -10,6 +10,8 @@ mod input;
 pub(super) mod kinds;
 pub(crate) mod model;
 mod settings;
+pub(super) mod unsaved;
+mod warnings;
 mod write;
 
 use std::sync::Arc;
@@ -241,6 +243,7 @@ async fn get(
     counts::add(&context, &scope, kind, one).await;
     super::sinks::add_status(&context, &scope, kind, one).await;
     configured::mark_overridden(&context, kind, one);
+    resource.warnings = warnings::find(&context, &scope.0, kind, &name, &found).await;
     let tag = (header::ETAG, etag::for_version(found.revision));
     Ok(([tag], Json(resource)).into_response())
 }

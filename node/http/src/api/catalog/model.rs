@@ -48,6 +48,9 @@ pub(crate) struct AnyResource {
     /// For a sink, in read responses: its delivery status.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) status: Option<crate::api::sinks::model::SinkStatus>,
+    /// Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) warnings: Option<Vec<String>>,
 }
 
 /// The location of a definition in a node's configuration.
@@ -85,6 +88,7 @@ impl AnyResource {
             hidden_by: None,
             last_used_at: None,
             status: None,
+            warnings: None,
         }
     }
 }
@@ -173,7 +177,7 @@ pub(crate) struct GroupSpec {
     /// A free-text description.
     #[schema(required = false, min_length = 1, max_length = 2028)]
     description: String,
-    /// A query in the AWS fleet indexing syntax. It makes the group dynamic, so devices cannot be assigned to it.
+    /// A device query, such as `type:camera site:hq`. It makes the group dynamic, so devices cannot be assigned to it.
     #[schema(required = false, example = "type:camera AND site:hq")]
     query: String,
     /// The parent group. A hierarchy has at most seven levels. A dynamic group cannot have a parent.

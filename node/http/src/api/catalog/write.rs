@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use umbel_core::{
-    access::Permissions,
+    access::{self, AccessScope, Area, Permissions},
     catalog::{Change, ChangeError, Conditions, Decision, Kind, Outcome, Verb, decide},
     escalation::Grant,
     ids::Name,
@@ -24,7 +24,7 @@ use umbel_services::{
 
 use super::{
     Definition, ResourcePath, conditions, dependents, model::AnyResource, problem, read,
-    resource_at_revision,
+    resource_at_revision, warnings,
 };
 use crate::{
     api::{
@@ -176,6 +176,13 @@ impl ChangeRequest {
         if let Some(rights) = &self.rights {
             Grantor::new(&context.services, rights).check(Grant::Change(&self.change))?;
         }
+        let scope = self
+            .rights
+            .as_ref()
+            .map_or(AccessScope::Everything, |rights| {
+                rights.scope(Area::Alerts, access::Verb::Read)
+            });
+
         let (kind, name) = (self.change.kind, self.change.name.clone());
         let conditions = self.change.conditions.clone();
         let prepared = catalog.prepare(self.change).await;
@@ -184,7 +191,7 @@ impl ChangeRequest {
         if self.is_trial {
             let checked = Box::pin(check_group_change(&context.services, &change)).await;
             checked.map_err(|refused| problem(refused, &conditions))?;
-            let tried = evaluate_dry_run(context, &change).await;
+            let tried = evaluate_dry_run(context, &scope, &change).await;
             return tried.map_err(|rejected| problem(rejected.into(), &conditions));
         }
         if kind == Kind::Policy && change.verb == Verb::Delete {
@@ -199,6 +206,7 @@ impl ChangeRequest {
         };
         let made = resource_at_revision(context, kind, &name, outcome.revision())?;
         let mut shown = AnyResource::new(kind, &name, &made);
+        shown.warnings = warnings::find(context, &scope, kind, &name, &made).await;
         shown.token = secret.map(|secret| secret.reveal().to_owned());
         let tag = (header::ETAG, etag::for_version(made.revision));
         Ok((status, [tag], Json(shown)).into_response())
@@ -223,7 +231,11 @@ async fn keep_attachments_effective(context: &Context, change: &Change) -> Resul
 }
 
 /// Evaluates a change against the local catalog without committing it.
-async fn evaluate_dry_run(context: &Context, change: &Change) -> Result<Response, ChangeError> {
+async fn evaluate_dry_run(
+    context: &Context,
+    scope: &AccessScope,
+    change: &Change,
+) -> Result<Response, ChangeError> {
     let (kind, name, now) = (change.kind, &change.name, context.services.clock.wall());
     let (current, decided) = read(context, |catalog| {
         let current = catalog.get(kind, name).cloned();
@@ -244,6 +256,7 @@ async fn evaluate_dry_run(context: &Context, change: &Change) -> Result<Response
         StatusCode::OK
     };
     let mut shown = AnyResource::new(kind, name, &made);
+    shown.warnings = warnings::find(context, scope, kind, name, &made).await;
     if let Some(rollout) = read(context, |catalog| catalog.rollout_of(name, &made)) {
         shown.device_count = count_targets(context, &rollout).await;
     }

@@ -60,8 +60,10 @@ pub(crate) struct DeviceLocation {
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Gps {
+    /// In degrees, from -90 to 90.
     #[schema(minimum = -90, maximum = 90)]
     lat: f64,
+    /// In degrees, from -180 to 180.
     #[schema(minimum = -180, maximum = 180)]
     lng: f64,
 }

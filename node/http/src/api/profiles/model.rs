@@ -221,7 +221,7 @@ pub(crate) struct ProfileCommandSpec {
     /// The timeout for delivering the command and receiving its response.
     #[schema(required = false, default = "30s")]
     timeout: String,
-    /// The quality of service.
+    /// 0 delivers at most once, 1 at least once, and 2 exactly once. Default: 1.
     #[schema(required = false, maximum = 2, default = 1)]
     qos: u8,
     /// Whether to queue the command while the device is offline.

@@ -3,9 +3,10 @@
 pub(super) mod model;
 
 use axum::{Extension, Json, extract::State};
+use serde_json::{Map, Value, json};
 use umbel_core::{
     access::{AccessScope, Area, Verb},
-    catalog::Kind,
+    catalog::{Catalog, Kind},
     ids::Name,
     sinks::{self, Status},
 };
@@ -17,17 +18,22 @@ use umbel_services::{
 use self::model::{DeadLetterCount, DeadLetters, SinkStatus};
 use super::{
     Context,
-    catalog::{ResourcePath, model::AnyResource, read},
+    body::JsonBody,
+    catalog::{ResourcePath, model::AnyResource, read, unsaved},
     input::{Parameters, PathParams, page_size},
-    openapi::problems::ResourceErrors,
+    openapi::problems::{ChangeErrors, ResourceErrors},
     routes::{Route, routes},
 };
-use crate::problem::{Kind as Trouble, Problem};
+use crate::{
+    audit,
+    json::to_fields,
+    problem::{Kind as Trouble, Problem},
+};
 
 const HIDDEN_REASON: &str = "the reason and the payload need permission to read events";
 
 pub(super) fn routes() -> Vec<Route> {
-    routes![list, delete, retry, test]
+    routes![list, delete, retry, test, test_unsaved]
 }
 
 /// Adds the runtime status to sink resources.
@@ -43,14 +49,18 @@ pub(super) async fn add_status(
         return;
     }
     let Gathered { mut found, missing } = context.services.sinks.statuses().await;
+    let catalog = read(context, Catalog::clone);
     for resource in resources {
-        let status = Name::parse(&resource.name).ok();
-        let status = status.and_then(|name| found.remove(&name));
+        let name = Name::parse(&resource.name).ok();
+        let warning = name
+            .as_ref()
+            .and_then(|name| catalog.warning(kind, name, catalog.get(kind, name)?));
+        let status = name.and_then(|name| found.remove(&name));
         let status = status.unwrap_or_else(|| Status {
             state: sinks::State::Starting,
             ..Status::default()
         });
-        resource.status = Some(SinkStatus::new(status, &missing));
+        resource.status = Some(SinkStatus::new(status, &missing, warning));
     }
 }
 
@@ -89,6 +99,67 @@ async fn test(
         detail: result.unwrap_or_else(|why| why),
         node: node.0,
     }))
+}
+
+/// A sink to test.
+#[derive(serde::Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct SinkTestRequest {
+    /// The stored sink whose secrets apply, as in a PUT.
+    #[schema(value_type = Option<String>, pattern = "^[a-zA-Z0-9_][a-zA-Z0-9_.:@+=,-]{0,127}$")]
+    name: Option<Name>,
+    #[schema(schema_with = sink_spec_schema)]
+    spec: Map<String, Value>,
+}
+
+fn sink_spec_schema() -> utoipa::openapi::Ref {
+    utoipa::openapi::Ref::from_schema_name("SinkSpec")
+}
+
+/// Test the connection of an unsaved sink.
+///
+/// Validates the sink and tests it like a stored one. Nothing is stored.
+#[umbel_macros::route(
+    post,
+    path = "/api/v1/sink-tests",
+    permission = Scoped(Catalog(Kind::Sink), Write),
+    audit = ("sink", "test"),
+    operation_id = "testUnsavedSink",
+    tag = "catalog",
+    request_body = SinkTestRequest,
+    responses((status = 200, description = "The result", body = SinkTest), ChangeErrors)
+)]
+async fn test_unsaved(
+    State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
+    JsonBody(request): JsonBody<SinkTestRequest>,
+) -> Result<(Extension<audit::Change>, Json<SinkTest>), Problem> {
+    let name = request.name.or_else(|| read(&context, unused_name));
+    let name = name.ok_or_else(|| Problem::new(Trouble::Internal))?;
+    let resource = unsaved::validate(&context, &principal, Kind::Sink, &name, request.spec).await?;
+
+    let services = &context.services;
+    let (node, result) = services
+        .sinks
+        .test_unsaved(&services.catalog, &name, &resource)
+        .await;
+
+    // No revision records this destination, so the audit entry must.
+    let redacted = AnyResource::new(Kind::Sink, &name, &resource).spec;
+    let change = audit::Change::created(&to_fields(&json!({"name": name, "spec": redacted})));
+    let outcome = SinkTest {
+        ok: result.is_ok(),
+        detail: result.unwrap_or_else(|why| why),
+        node: node.0,
+    };
+    Ok((Extension(change), Json(outcome)))
+}
+
+/// Returns a name under which a test inherits no stored secret.
+fn unused_name(catalog: &Catalog) -> Option<Name> {
+    (0..=catalog.len())
+        .filter_map(|number| Name::parse(&format!("unsaved-{number}")).ok())
+        .find(|name| catalog.get(Kind::Sink, name).is_none())
 }
 
 /// The size of the list.

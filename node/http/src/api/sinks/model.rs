@@ -22,6 +22,9 @@ enum SinkState {
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct SinkStatus {
     state: SinkState,
+    /// Set if the sink has no input. `state` describes only its connection.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
     /// Number of records in the spools.
     waiting: u64,
     /// The size of those records in bytes.
@@ -58,7 +61,7 @@ struct SinkError {
 }
 
 impl SinkStatus {
-    pub(crate) fn new(status: sinks::Status, missing: &[NodeId]) -> Self {
+    pub(crate) fn new(status: sinks::Status, missing: &[NodeId], warning: Option<String>) -> Self {
         Self {
             state: match status.state {
                 State::Ok => SinkState::Ok,
@@ -66,6 +69,7 @@ impl SinkStatus {
                 State::Paused => SinkState::Paused,
                 State::Failing => SinkState::Failing,
             },
+            warning,
             waiting: status.waiting,
             waiting_bytes: status.waiting_bytes,
             spool_bytes_max: status.spool_bytes_max,

@@ -1,0 +1,45 @@
+//! Resources that a request tests without storing them.
+
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+use umbel_core::{
+    catalog::{Change, Conditions, Decision, Kind, Resource, Verb, decide},
+    escalation::Grant,
+    ids::Name,
+};
+use umbel_services::access::{Grantor, Principal};
+
+use super::{problem, read, unknown};
+use crate::{api::Context, problem::Problem};
+
+/// Runs the checks of a PUT, and returns the resource that it would store.
+pub(in crate::api) async fn validate(
+    context: &Context,
+    principal: &Principal,
+    kind: Kind,
+    name: &Name,
+    spec: Map<String, Value>,
+) -> Result<Arc<Resource>, Problem> {
+    let services = &context.services;
+    let change = Change {
+        kind,
+        name: name.clone(),
+        verb: Verb::Replace(Value::Object(spec).to_string()),
+        conditions: Conditions::default(),
+        by: principal.name.to_string(),
+    };
+    Grantor::new(services, &principal.rights).check(Grant::Change(&change))?;
+
+    let refused = |why| problem(why, &Conditions::default());
+    let prepared = services.catalog.prepare(change).await.map_err(refused)?;
+    let resource = read(context, |catalog| {
+        decide(catalog, &prepared.change, 0, services.clock.wall()).map(|decision| match decision {
+            Decision::Put(resource) => Some(Arc::new(resource)),
+            Decision::Keep(_) | Decision::Delete => catalog.get(kind, name).cloned(),
+        })
+    });
+    resource
+        .map_err(|why| refused(why.into()))?
+        .ok_or_else(|| unknown(kind, name))
+}
