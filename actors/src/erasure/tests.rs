@@ -100,6 +100,6 @@ async fn the_next_owner_resumes_an_unfinished_scrub() {
     assert_eq!(second.local().resume_scrub(9).await, Ok(scrub));
 
     second.local().mark_scrubbed(5).await.unwrap();
-    let next = second.local().resume_scrub(9).await.unwrap();
-    assert_eq!((next.target, next.finished.len()), (9, 0));
+    let following = second.local().resume_scrub(9).await.unwrap();
+    assert_eq!((following.target, following.finished.len()), (9, 0));
 }

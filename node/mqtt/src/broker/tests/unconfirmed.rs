@@ -86,6 +86,7 @@ async fn a_shared_row_in_flight_survives_the_end_of_later_sessions_and_a_shard_m
             subscribe_and_collect(&mut other, GROUP, Qos::AtLeastOnce).await,
             "1"
         );
+        drop(sessions);
     }
 }
 

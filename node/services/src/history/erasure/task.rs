@@ -108,7 +108,8 @@ impl Purger {
                 .disabled_stores
                 .ensure_empty()
                 .await;
-            outcome = outcome.and(checked.map_err(Error::msg));
+            let checked = checked.map_err(Error::msg);
+            outcome = outcome.and(checked);
         }
         if erasures.fleet.local().owns_erasure_log() {
             outcome = outcome.and(Box::pin(self.complete()).await);
