@@ -2,7 +2,7 @@
 //! an abandoned connect.
 //!
 //! They end like those of a lost gateway: without an event or a will. The client is stale until it
-//! reconnects or its grace period ends.
+//! reconnects or its grace period ends. A connect that the gateway never accepted loses its will.
 
 use umbel_core::{
     device::{DeviceRecord, Disconnect, Input, Link, Session},
@@ -10,7 +10,7 @@ use umbel_core::{
 };
 
 use crate::{
-    bookkeeping::incarnations::{self, Incarnation},
+    bookkeeping::incarnations::{self, Incarnation, Liveness},
     gateway::rpc::HoldStatus,
     model::Refused,
     shard::Shard,
@@ -21,7 +21,7 @@ enum ConnectionCheck {
     /// The gateway holds it.
     Held,
     /// The gateway does not hold the connection, and never will.
-    Phantom,
+    Phantom(Box<Input>),
     /// It has ended, but the owner has not recorded that yet.
     Ended(Disconnect),
     /// The gateway is unreachable.
@@ -41,9 +41,9 @@ pub(crate) async fn before_connect(
     match Box::pin(check_connection(shard, client, session)).await {
         ConnectionCheck::Held => None,
         ConnectionCheck::Ended(end) => Some(Input::Disconnect(end)),
-        ConnectionCheck::Phantom => {
+        ConnectionCheck::Phantom(input) => {
             shard.common.meters.phantoms.0.increment(1);
-            Some(Input::GatewayLost { epoch })
+            Some(*input)
         },
         // The client noticed the gateway loss first. This is a reconnect, not a takeover.
         ConnectionCheck::Lost | ConnectionCheck::Silent => Some(Input::GatewayLost { epoch }),
@@ -57,16 +57,20 @@ pub(crate) async fn review(
     record: Option<&DeviceRecord>,
     gateway: NodeId,
 ) -> Result<Option<Input>, Refused> {
-    let Some(session) = open(record).filter(|session| session.gateway == gateway) else {
+    // A reconciliation may have marked the connection as lost, which keeps its will.
+    let session = record.and_then(|record| record.session.as_ref());
+    let session = session.filter(|session| session.link == Link::Up || session.will.is_some());
+    let Some(session) = session.filter(|session| session.gateway == gateway) else {
         return Ok(None);
     };
-    let epoch = session.epoch;
     match Box::pin(check_connection(shard, client, session)).await {
         ConnectionCheck::Held => Ok(None),
         ConnectionCheck::Ended(end) => Ok(Some(Input::Disconnect(end))),
-        ConnectionCheck::Phantom => {
-            shard.common.meters.phantoms.1.increment(1);
-            Ok(Some(Input::GatewayLost { epoch }))
+        ConnectionCheck::Phantom(input) => {
+            if session.link == Link::Up {
+                shard.common.meters.phantoms.1.increment(1);
+            }
+            Ok(Some(*input))
         },
         // The gateway just sent this request and will retry.
         ConnectionCheck::Lost | ConnectionCheck::Silent => Err(Refused::Unavailable),
@@ -87,12 +91,18 @@ async fn check_connection(shard: &Shard, client: &ClientId, session: &Session) -
     let Some(gateways) = common.gateways() else {
         return ConnectionCheck::Held;
     };
-    match gateways
-        .query_hold_status(life, client, session.epoch)
-        .await
-    {
+    let epoch = session.epoch;
+    match gateways.query_hold_status(life, client, epoch).await {
         Some(HoldStatus::Held) => ConnectionCheck::Held,
-        Some(HoldStatus::Not) => ConnectionCheck::Phantom,
+        // A restarted gateway does not know the connections that it accepted before.
+        Some(HoldStatus::NeverAccepted)
+            if incarnations::check_liveness(life, common.nodes.as_ref()) == Liveness::Alive =>
+        {
+            ConnectionCheck::Phantom(Box::new(Input::NeverAccepted { epoch }))
+        },
+        Some(HoldStatus::Not | HoldStatus::NeverAccepted) => {
+            ConnectionCheck::Phantom(Box::new(Input::GatewayLost { epoch }))
+        },
         Some(HoldStatus::Ended(end)) => ConnectionCheck::Ended(end),
         None => ConnectionCheck::Silent,
     }

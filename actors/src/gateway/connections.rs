@@ -23,6 +23,9 @@ use crate::metrics::Totals;
 const ABANDONED_MAX: usize = 4_096;
 /// Unrecorded disconnects per shard from which further ones wait for the next batch.
 const DISCONNECT_BACKLOG: usize = 8;
+/// Time for which an owner may still record a drained connection as open: two periodic
+/// reconciliations.
+const DRAIN_SETTLE_TIME: Duration = Duration::from_mins(10);
 
 /// A client's pending and abandoned connects.
 #[derive(Default)]
@@ -56,6 +59,8 @@ struct Clients {
     others: HashMap<ClientId, TransientState>,
     /// Unrecorded disconnects. After a mass disconnect, this holds all clients.
     ended: HashMap<ClientId, Disconnect>,
+    /// The last time at which an accepted connection left the table without a disconnect.
+    drained_at: Option<Instant>,
 }
 
 impl Clients {
@@ -171,6 +176,25 @@ impl Gateway {
         if clients.epoch(client).is_some_and(|open| open <= epoch) {
             clients.open.remove(client);
         }
+    }
+
+    /// Removes an accepted connection whose will remains due.
+    pub(crate) fn drain_connection(&self, shard: ShardId, client: &ClientId, epoch: SessionEpoch) {
+        let mut clients = self.clients(shard).lock();
+        if clients.epoch(client).is_some_and(|open| open <= epoch) {
+            clients.open.remove(client);
+            clients.drained_at = Some(Instant::now());
+        }
+    }
+
+    /// Whether a recorded connection that this table lacks can only be an abandoned connect.
+    pub(super) fn is_abandoned(&self, shard: ShardId, client: &ClientId) -> bool {
+        let clients = self.clients(shard).lock();
+        let entry = clients.others.get(client);
+        entry.is_some_and(|entry| entry.doubt.is_some())
+            && clients
+                .drained_at
+                .is_none_or(|at| at.elapsed() >= DRAIN_SETTLE_TIME)
     }
 
     /// Whether the connection with exactly this epoch is open.

@@ -11,13 +11,16 @@ use std::{collections::HashSet, time::Duration};
 
 use tokio::time::Instant;
 use tracing::debug;
-use umbel_core::ids::{ClientId, SessionEpoch, ShardId};
+use umbel_core::{
+    cluster::Release,
+    ids::{ClientId, SessionEpoch, ShardId},
+};
 
 use super::rpc::{GetConnectionState, HoldStatus, ReviewConnects};
 use crate::{
     bookkeeping::{incarnations::Incarnation, wills::WillId},
     ports::BoxFuture,
-    router::Inner,
+    router::{FleetRouter, Inner},
     shard::gateways::Gateways,
 };
 
@@ -38,6 +41,12 @@ impl Gateways for Inner {
         Box::pin(async move {
             let shard = self.fleet.shard(client).id;
             let hold = self.gateway.hold_status(shard, client, epoch);
+            if hold == HoldStatus::Not
+                && self.gateway.is_abandoned(shard, client)
+                && self.nodes.oldest_release() >= Release::V0_4
+            {
+                return HoldStatus::NeverAccepted;
+            }
             if hold != HoldStatus::Held {
                 return hold;
             }
@@ -82,6 +91,22 @@ impl Gateways for Inner {
 
     fn published_elsewhere(&self, wills: Vec<WillId>) -> BoxFuture<'_, HashSet<WillId>> {
         Box::pin(self.query_published_wills(wills))
+    }
+}
+
+impl FleetRouter {
+    /// Reports an opened session whose client got no CONNACK, so that the owner discards its will.
+    pub async fn abandon_connect(&self, client: &ClientId, epoch: SessionEpoch) {
+        let inner = &self.0;
+        let shard = inner.fleet.shard(client).id;
+        let is_tracked = inner
+            .gateway
+            .begin_connect(shard, client)
+            .abandon(Instant::now());
+        if is_tracked {
+            inner.gateway.remove_connection(shard, client, epoch);
+            review(inner, shard, vec![client.clone()]).await;
+        }
     }
 }
 

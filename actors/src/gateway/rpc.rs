@@ -42,6 +42,8 @@ pub enum HoldStatus {
     Not,
     /// The connection ended, and the owner has not recorded that yet.
     Ended(Disconnect),
+    /// Like `Not`, and the gateway never accepted the connect. Since release 0.4.
+    NeverAccepted,
 }
 
 /// A request to open a session.

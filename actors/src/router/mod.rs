@@ -357,7 +357,7 @@ impl FleetRouter {
     pub async fn mark_lost(&self, client: &ClientId, epoch: SessionEpoch) -> Result<(), Refused> {
         let inner = &self.0;
         let shard = inner.fleet.shard(client);
-        inner.gateway.remove_connection(shard.id, client, epoch);
+        inner.gateway.drain_connection(shard.id, client, epoch);
         let client = client.clone();
         let marked = inner.call(MarkConnectionLost { client, epoch }).await;
         marked.inspect_err(|_| inner.mark_dirty(shard.id))

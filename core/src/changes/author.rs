@@ -111,6 +111,7 @@ impl Author {
             | Input::Delete { .. }
             | Input::Mirror(_) => caller.cloned(),
             Input::GatewayLost { .. }
+            | Input::NeverAccepted { .. }
             | Input::Recover { .. }
             | Input::Timer(_)
             | Input::WillPublished { .. }

@@ -32,6 +32,10 @@ pub enum Input {
     GatewayLost {
         epoch: SessionEpoch,
     },
+    /// The gateway never accepted the recorded connection.
+    NeverAccepted {
+        epoch: SessionEpoch,
+    },
     /// A shard owner loaded the record. Its timers are lost, and its connection may be.
     Recover {
         gateway: GatewayStatus,

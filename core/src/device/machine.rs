@@ -35,6 +35,7 @@ pub fn handle(
         },
         Input::Disconnect(disconnect) => scene.disconnect(disconnect),
         Input::GatewayLost { epoch } => scene.update_existing(|turn| turn.gateway_lost(epoch)),
+        Input::NeverAccepted { epoch } => scene.update_existing(|turn| turn.never_accepted(epoch)),
         Input::Recover { gateway } => scene.update_existing(|turn| turn.recover(gateway)),
         Input::Timer(timer) => scene.timer(timer),
         Input::WillPublished { epoch } => scene.update_existing(|turn| turn.will_published(epoch)),

@@ -11,17 +11,17 @@ use crate::{ids::SessionEpoch, time::Timestamp};
 
 impl RecordUpdate<'_> {
     /// Opens a session with the next epoch, taking over any existing one.
-    pub(super) fn connect(mut self, connect: Connect) -> Change {
+    pub(super) fn connect(mut self, mut connect: Connect) -> Change {
         let is_admitted = connect.kind == Kind::App || self.rules.admission.admits(&self.record);
         if !is_admitted || !self.may_use_client_id(&connect) {
             return super::machine::reply_only(Reply::NotListed);
         }
         self.record_unattached_use(&connect);
         let previous = self.record.session.take();
-        let resumed = !connect.clean_start
-            && previous.as_ref().is_some_and(|session| {
-                session.can_resume(self.now) && Self::may_resume(session, &connect)
-            });
+        let resumed = previous
+            .as_ref()
+            .is_some_and(|old| self.resumes(old, &connect));
+        self.mark_replacement(&mut connect, previous.as_ref(), resumed);
         self.settle_delayed_wills(resumed);
         // A resumed session's rows must be deleted at its end, even if its new expiry is zero.
         let has_rows = resumed && previous.as_ref().is_some_and(|session| session.durable);
@@ -64,6 +64,10 @@ impl RecordUpdate<'_> {
             session_present: resumed,
             taken_over,
         })))
+    }
+
+    fn resumes(&self, session: &Session, connect: &Connect) -> bool {
+        !connect.clean_start && session.can_resume(self.now) && Self::may_resume(session, connect)
     }
 
     /// Closes the previous connection, and drops its session unless it is resumed. Returns the

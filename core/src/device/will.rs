@@ -5,14 +5,55 @@
 
 use std::time::Duration;
 
-use super::{Effect, PendingWill, Session, Timer, Will, machine::RecordUpdate};
+use super::{Connect, Effect, Link, PendingWill, Session, Timer, Will, machine::RecordUpdate};
 use crate::{ids::SessionEpoch, time::Timestamp};
 
 /// Maximum pending wills per record. More than one is rare, because each waits only for a
 /// confirmation. Beyond the limit, the oldest is assumed to be published.
 const PENDING_WILLS_MAX: usize = 8;
 
+/// The `received_at` of a will whose connect cancelled an earlier will. The stored format has no
+/// room for a flag, and every release overwrites this field when it publishes the will.
+const REPLACEMENT_MARK: Timestamp = Timestamp::from_millis(1);
+
 impl RecordUpdate<'_> {
+    /// Marks the will of a connect that is about to cancel an earlier will.
+    pub(super) fn mark_replacement(
+        &self,
+        connect: &mut Connect,
+        previous: Option<&Session>,
+        resumed: bool,
+    ) {
+        let (Some(will), Some(previous)) = (&mut connect.will, previous) else {
+            return;
+        };
+
+        let is_lost = matches!(previous.link, Link::Lost { .. });
+        let is_cancelled = |will: &Will| is_lost || (resumed && will.delay > 0);
+        let is_delayed = |pending: &PendingWill| !pending.sent && pending.due > self.now;
+        if previous.will.as_ref().is_some_and(is_cancelled)
+            || (resumed && self.record.pending_wills.iter().any(is_delayed))
+        {
+            will.message.received_at = REPLACEMENT_MARK;
+        }
+    }
+
+    /// Starts the grace period and discards the will, which requires an accepted connect
+    /// (MQTT-3.1.2-8). A replacement stays, because no other will would report the client's absence.
+    pub(super) fn never_accepted(&mut self, epoch: SessionEpoch) {
+        self.gateway_lost(epoch);
+
+        let Some(session) = self.session_for_epoch(epoch) else {
+            return;
+        };
+        let discarded = session
+            .will
+            .take_if(|will| will.message.received_at != REPLACEMENT_MARK);
+        if discarded.is_some() {
+            self.mark_durable();
+        }
+    }
+
     /// A reconnect cancels a delayed will, unless the will was due or its session is over (MQTT-3.1.3-9).
     pub(super) fn settle_delayed_wills(&mut self, resumed: bool) {
         let now = self.now;

@@ -140,7 +140,7 @@ async fn g7_a_retry_after_an_owner_error_causes_no_disconnect() {
 }
 
 #[tokio::test]
-async fn a_phantom_goes_offline_after_the_grace_period_with_one_will() {
+async fn a_phantom_goes_offline_after_the_grace_period_without_a_will() {
     let net = TestCluster::new(3).await;
     phantoms(&net, 1).await;
     // The gateway requests a review even if it never resyncs.
@@ -157,7 +157,7 @@ async fn a_phantom_goes_offline_after_the_grace_period_with_one_will() {
     for number in 0..CLIENTS {
         net.wait_for_presence(3, &name(number), Presence::Offline)
             .await;
-        assert_eq!(count_disconnects_and_wills(&net, &name(number)), (1, 1));
+        assert_eq!(count_disconnects_and_wills(&net, &name(number)), (1, 0));
     }
     let site = net.node(1);
     eventually("nothing of them is remembered", || {
@@ -180,7 +180,33 @@ async fn a_late_commit_of_an_abandoned_connect_is_detected() {
     net.wait_for_presence(3, "d", Presence::Stale).await;
     pass_grace_period(&net).await;
     net.wait_for_presence(3, "d", Presence::Offline).await;
-    assert_eq!(count_disconnects_and_wills(&net, "d"), (1, 1));
+    assert_eq!(count_disconnects_and_wills(&net, "d"), (1, 0));
+}
+
+#[tokio::test]
+async fn a_connect_without_a_connack_has_a_will_only_if_it_cancelled_one() {
+    for has_predecessor in [false, true] {
+        let net = TestCluster::new(3).await;
+        if has_predecessor {
+            let opened = net.connect(2, "d", connect_with_will("d")).await;
+            let marked = net
+                .router(2)
+                .mark_lost(&client("d"), opened.expect("opened"))
+                .await;
+            marked.expect("recorded");
+        }
+
+        let opened = net.connect(1, "d", connect_with_will("d")).await;
+        net.router(1)
+            .abandon_connect(&client("d"), opened.expect("opened"))
+            .await;
+        net.wait_for_presence(3, "d", Presence::Stale).await;
+        pass_grace_period(&net).await;
+
+        net.wait_for_presence(3, "d", Presence::Offline).await;
+        let wills = usize::from(has_predecessor);
+        assert_eq!(count_disconnects_and_wills(&net, "d"), (1, wills));
+    }
 }
 
 #[tokio::test]

@@ -92,6 +92,11 @@ pub trait FleetPort: Send + Sync + 'static {
         end: ConnectionEnd,
     ) -> BoxFuture<'static, ()>;
 
+    /// Reports that the client of an opened session got no CONNACK, so that it has no will.
+    fn abandon_connect(&self, _client: ClientId, _epoch: SessionEpoch) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Records that this node drained a connection. The client has the grace period to reconnect
     /// elsewhere before it is offline and its will is due.
     fn moved(&self, client: ClientId, epoch: SessionEpoch) -> BoxFuture<'static, ()> {

@@ -58,6 +58,11 @@ impl FleetPort for FleetRouter {
         })
     }
 
+    fn abandon_connect(&self, client: ClientId, epoch: SessionEpoch) -> BoxFuture<'static, ()> {
+        let router = self.clone();
+        Box::pin(async move { Self::abandon_connect(&router, &client, epoch).await })
+    }
+
     fn moved(&self, client: ClientId, epoch: SessionEpoch) -> BoxFuture<'static, ()> {
         let router = self.clone();
         Box::pin(async move {

@@ -237,6 +237,16 @@ impl Session {
     /// Closes the connection and notifies the fleet, which handles the will and the session's
     /// expiry.
     pub async fn close(mut self, close: Close) {
+        if matches!(close.cause, CloseCause::Refused | CloseCause::Abandoned) {
+            let report = self
+                .broker
+                .common
+                .fleet()
+                .map(|fleet| fleet.abandon_connect(self.client().clone(), self.epoch));
+            if let Some(report) = report {
+                report.await;
+            }
+        }
         if let Some(goodbye) = self.begin_close(close) {
             goodbye.await;
         }
