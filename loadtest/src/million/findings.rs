@@ -38,13 +38,13 @@ pub(super) fn all(
         devices: plan.devices.into(),
     };
     let parts = [
-        figures.held(),
-        figures.gateway(),
-        figures.owner(),
-        figures.silence(),
-        figures.change(),
+        figures.if_run(HOLD, figures.held()),
+        figures.if_run(GATEWAY, figures.gateway()),
+        figures.if_run(OWNER, figures.owner()),
+        figures.if_run(SILENCE, figures.silence()),
+        figures.if_run(CHANGE, figures.change()),
         figures.whole_run(),
-        figures.costs(),
+        figures.if_run(HOLD, figures.costs()),
     ];
     parts.concat()
 }
@@ -52,6 +52,16 @@ pub(super) fn all(
 impl Figures<'_> {
     fn phase(&self, name: &str) -> Option<&Phase> {
         self.report.phases.iter().find(|phase| phase.name == name)
+    }
+
+    /// Removes the values and verdicts of a phase that never started.
+    fn if_run(&self, phase: &str, mut findings: Vec<Finding>) -> Vec<Finding> {
+        if self.phase(phase).is_none() {
+            for finding in &mut findings {
+                *finding = Finding::informational(finding.what.as_str(), "not run");
+            }
+        }
+        findings
     }
 
     fn count(&self, phase: &str, count: Count) -> u64 {
@@ -165,8 +175,6 @@ impl Figures<'_> {
         let chosen = self.devices / u64::from(ONE_IN);
         let declared = self.count(SILENCE, Count::DeclaredOffline);
         let late = self.latency(SILENCE, Latency::Offline);
-        let counts = &self.report.counts;
-        let false_wills = counts.get(&Count::FalselyOffline).copied().unwrap_or(0);
         let falsely = self.seen.falsely_offline;
         let offline = self.seen.offline;
         vec![
@@ -199,12 +207,6 @@ impl Figures<'_> {
                 },
                 falsely == 0,
             ),
-            Finding::with_target(
-                "early or unexpected wills",
-                "0",
-                false_wills.to_string(),
-                false_wills == 0,
-            ),
         ]
     }
 
@@ -222,6 +224,7 @@ impl Figures<'_> {
     fn whole_run(&self) -> Vec<Finding> {
         let lost =
             self.report.count(Count::ConnectionsLost) - self.count(GATEWAY, Count::ConnectionsLost);
+        let false_wills = self.report.count(Count::FalselyOffline);
         let heartbeat = self.report.shape.heartbeat.every;
         let slowest = self.report.ping.max_ms / 1000.0;
         let keeps_up = slowest < heartbeat.duration().as_secs_f64();
@@ -231,6 +234,12 @@ impl Figures<'_> {
             format!("; {TOO_SLOW}")
         };
         vec![
+            Finding::with_target(
+                "early or unexpected wills",
+                "0",
+                false_wills.to_string(),
+                false_wills == 0,
+            ),
             Finding::with_target(
                 "connections lost without a killed gateway",
                 "0",

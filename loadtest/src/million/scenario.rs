@@ -130,6 +130,7 @@ impl Scenario {
             })
             .await?;
         seen.offline = presence.offline()?.silent - before.silent;
+        seen.falsely_offline = presence.offline()?.others + before.silent;
         self.wait_for_recovery(&mut director).await?;
 
         director.phase(CHANGE).await?;

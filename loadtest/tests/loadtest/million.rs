@@ -93,6 +93,12 @@ fn an_interrupted_run_reports_partial_results_as_incomplete() {
     let findings = &report["findings"];
     assert_eq!(findings[0]["what"], "the run", "{findings:#}");
     assert_eq!(findings[0]["kept"], false, "{findings:#}");
+    let mut rows = findings.as_array().unwrap().iter();
+    let skipped = rows
+        .find(|row| row["what"] == "connections lost by it")
+        .unwrap();
+    assert_eq!(skipped["came"], "not run", "{findings:#}");
+    assert!(skipped["kept"].is_null(), "{findings:#}");
     assert_eq!(report["phases"][0]["name"], "hold", "{report:#}");
     assert!(report["causes"]["closed"].is_object(), "{report:#}");
     assert_eq!(report["connected"], 100, "{report:#}");
