@@ -149,6 +149,9 @@ fn a_joined_node_accepts_the_devices_of_the_first_node() {
     let token = words.find(|word| word.starts_with("umbel-join.")).unwrap();
 
     let second = Installation::new();
+    fs::write(second.path("umbel.toml"), SHIPPED).unwrap();
+    fs::create_dir_all(second.path("data/log")).unwrap();
+    fs::write(second.path("data/log/segment"), "standalone").unwrap();
     let seed = first.address("[cluster]").to_string();
     let ca = first.0.path().to_str().unwrap();
     for _ in 0..2 {
@@ -162,6 +165,8 @@ fn a_joined_node_accepts_the_devices_of_the_first_node() {
             ca,
         ]));
     }
+    assert_eq!(second.read("data/log/segment"), "standalone");
+    assert!(second.path("data/joined/log").exists());
     assert!(!second.path("ca.key").exists());
     second.publish_as("door-7", first.path("door-7"));
 }

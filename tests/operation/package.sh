@@ -26,6 +26,8 @@ mount -t tmpfs -o mode=0755 tmpfs "$root/run"
 ip link set lo up
 cp -rT "$input" "$root/input"
 cp "$(dirname "$0")/package_guest.sh" "$root"
+install -D "$(dirname "$0")/package_systemctl.sh" "$root/mock/systemctl"
+ln -s systemctl "$root/mock/deb-systemd-invoke"
 
 mkdir "$root/tmp/home"
 chroot "$root" env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/tmp/home bash /package_guest.sh </dev/null

@@ -147,6 +147,34 @@ package_configured_by_init() {
   test -e /etc/umbel/ca.key
 }
 
+install_and_start() {
+  rm -r /etc/umbel
+  dpkg -i /input/*.deb
+  curl -fsS --retry 30 --retry-delay 1 -X PUT -H 'content-type: application/json' -d '{}' http://127.0.0.1:8080/api/v1/devices/early
+}
+
+init_of_a_running_service() {
+  local PATH=/mock:$PATH mode token
+  mkdir -p /run/systemd/system
+  for mode in "" --cluster; do
+    step "init $mode keeps the data of the running service"
+    install_and_start
+    umbel init $host $mode
+    umbel ctl device get early
+    umbel ctl device create "late$mode"
+    dpkg -P umbel
+  done
+
+  step "the running service joins a cluster"
+  install_and_start
+  umbel init $host --cluster --dir first --any-port >first.out
+  token=$(umbel ctl --server "$(grep -m1 -oP -- '--server \K\S+' first.out)" cluster join-token | grep -oP 'umbel-join\.\S+' | sed -n 1p)
+  umbel init $host --join "$(grep -oP -- '--join \K\S+' first.out)" --token "$token" --ca-dir first 2>&1 | tee join.out
+  grep -qF /var/lib/umbel/joined join.out
+  is "the new data folder" "$(owner /var/lib/umbel/joined)" "umbel:umbel 700"
+  test -d /var/lib/umbel/log
+}
+
 binary_of_an_ordinary_user() {
   useradd --create-home --user-group newcomer
   cd ~newcomer
@@ -160,6 +188,7 @@ if [ -d /input ]; then
   tarball
   package_configured_by_hand
   package_configured_by_init
+  init_of_a_running_service
 else
   binary_of_an_ordinary_user
 fi

@@ -70,7 +70,7 @@ pub(super) fn write(layout: &Layout, existing: Existing, text: &str) -> Result<(
     grant_read(Reader::Server, &path).with_context(context)
 }
 
-pub(super) fn render(layout: &Layout, host: &str, args: &InitArgs) -> Result<String> {
+pub(super) fn render(layout: &Layout, data: &Path, host: &str, args: &InitArgs) -> Result<String> {
     let local = IpAddr::from(Ipv4Addr::LOCALHOST);
     let public = args.bind.unwrap_or_else(|| wildcard_for(&args.hosts));
     // Open sockets keep the system from choosing a port twice.
@@ -98,8 +98,8 @@ pub(super) fn render(layout: &Layout, host: &str, args: &InitArgs) -> Result<Str
          [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"{mqtts}\"\nidentity = \"certificate\"\n\n\
          [[listener]]\nname = \"apps\"\nkind = \"tls\"\nbind = \"{apps}\"\nidentity = \"password\"\n\n\
          [[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"{mqtt}\"\nidentity = \"password\"\n",
-        data = quoted(&layout.data),
-        password = quoted(&layout.data.join("admin-password")),
+        data = quoted(data),
+        password = quoted(&data.join("admin-password")),
         ca = quoted(&layout.directory.join("ca.pem")),
         certificate = quoted(&layout.directory.join("server.pem")),
         key = quoted(&layout.directory.join("server.key")),

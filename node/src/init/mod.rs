@@ -8,7 +8,7 @@ mod layout;
 mod service;
 mod summary;
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
@@ -17,6 +17,7 @@ use umbel_cluster::meta::{ClusterIdentity, JoinToken};
 use umbel_ctl::{
     commands::client::{Client, Method},
     output::print_error,
+    ownership::create_folder,
 };
 
 use self::{config_file::Existing, layout::Layout, service::Service};
@@ -44,10 +45,19 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
             path.display()
         ));
     } else {
-        check_data(&layout, args)?;
-        let text = config_file::render(&layout, host, args)?;
+        let data = select_data(&layout, existing, args)?;
+        let text = config_file::render(&layout, &data, host, args)?;
         certificates::create_missing(&layout, &names, args)?;
         service.stop()?;
+        if data != layout.data {
+            create_folder(&data).with_context(|| data.display().to_string())?;
+            print_error(format_args!(
+                "note: only an empty node can join, so this node now uses {}. \
+                 Its standalone data is kept in {}, and is not part of the cluster",
+                data.display(),
+                layout.data.display()
+            ));
+        }
         config_file::write(&layout, existing, &text)?;
     }
 
@@ -70,16 +80,23 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
     summary::ready(&layout, config, host, &server, &service.describe())
 }
 
-/// Rejects data that the new configuration could not use.
-fn check_data(layout: &Layout, args: &InitArgs) -> Result<()> {
-    private::check(&layout.data)?;
+/// Chooses the data directory, and rejects data that the new configuration could not use.
+fn select_data(layout: &Layout, existing: Existing, args: &InitArgs) -> Result<PathBuf> {
+    let is_joining = args.join.is_some();
+    let mut data = layout.data.clone();
+    // The package starts a standalone node. Its unit allows writes only below that node's directory.
+    if is_joining && existing == Existing::Shipped && data.join("log").exists() {
+        data.push("joined");
+    }
+
+    private::check(&data)?;
     ensure!(
-        args.join.is_none() || !layout.data.join("log").exists(),
+        !is_joining || !data.join("log").exists(),
         "nothing was changed: {} holds the data of a node, and only an empty node can join: \
          stop the node, and move the contents of that directory away",
-        layout.data.display()
+        data.display()
     );
-    Ok(())
+    Ok(data)
 }
 
 /// Creates or joins a cluster, unless the node is a member already.
