@@ -73,3 +73,42 @@ fn an_unsaved_sink_is_tested_and_saving_it_warns() {
     let stored = api.get("sinks/hook");
     assert!(stored["warnings"].is_array() && stored["status"]["warning"].is_string());
 }
+
+#[test]
+fn an_unsaved_sink_uses_a_stored_secret_only_for_the_stored_endpoint() {
+    let node = Node::start();
+    let original = Receiver::start(|_, _| Some((200, "")));
+    let other = Receiver::start(|_, _| Some((200, "")));
+    let stored = json!({"type": "webhook", "url": original.url("/hook"), "secret": "whsec_dGhlIGtleSBvZiB0aGUgdGVzdA=="});
+    // A request without a name tries this name first.
+    let name = "unsaved-0";
+    Api(node.at.http).put(&format!("sinks/{name}"), &stored);
+    let test = |body: Value| {
+        let headers = [("content-type", "application/json")];
+        node.http(
+            "POST",
+            "/api/v1/sink-tests",
+            &headers,
+            body.to_string().as_bytes(),
+        )
+    };
+
+    for spec in [
+        json!({"type": "webhook", "url": other.url("/hook")}),
+        json!({"type": "webhook", "url": other.url("/hook"), "secret": "set"}),
+    ] {
+        let problem = test(json!({"name": name, "spec": spec})).text();
+        assert!(
+            problem.contains("never sent to a new destination"),
+            "{problem}"
+        );
+    }
+    assert!(other.received("/hook").is_empty());
+
+    let unchanged = json!({"type": "webhook", "url": original.url("/hook")});
+    test(json!({"name": name, "spec": unchanged}));
+    test(json!({ "spec": unchanged }));
+    let received = original.received("/hook");
+    assert!(received[0].headers.contains_key("webhook-signature"));
+    assert!(!received[1].headers.contains_key("webhook-signature"));
+}

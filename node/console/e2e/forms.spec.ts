@@ -187,6 +187,10 @@ test('a sink is pasted as YAML and tested, and closing its edited form needs con
   await press('Cancel');
   await press('Discard');
   await expect(dialog).toBeHidden();
+
+  await api.patch('sinks/archive', { spec: { topics: null } });
+  await page.goto('/sinks');
+  await expect(page.getByRole('row', { name: /archive/ })).toContainText('no input');
   await api.delete('sinks/archive');
 });
 

@@ -1,12 +1,13 @@
 <!-- @component The delivery status of all sinks. -->
 <script lang="ts">
   import { api, ok } from '../api';
-  import { duration, partialCount, UNKNOWN } from '../format';
+  import { capitalize, duration, partialCount, UNKNOWN } from '../format';
   import { exampleCommand, kindOf } from '../kinds';
   import { load } from '../load.svelte';
   import { link } from '../router.svelte';
   import { SINK_TONES } from '../sinks';
   import { Card, Empty, Loaded, Status } from '../ui';
+  import Description from './Description.svelte';
   import NewButton from './NewButton.svelte';
 
   /** `bare` omits the title and the button, for a page that has its own. */
@@ -48,6 +49,7 @@
                   <td>
                     <Status tone={SINK_TONES[status.state] ?? 'idle'} label={status.state} />
                     {#if status.state === 'failing'}<p class="muted">{status.last_error?.detail}</p>{/if}
+                    {#if status.warning}<p class="warn toned"><Description text={capitalize(status.warning)} /></p>{/if}
                   </td>
                   <td class="muted wide-only">{spec.type}</td>
                   <td class="num">{partialCount(status.waiting, status.missing_nodes)}</td>

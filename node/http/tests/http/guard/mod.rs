@@ -4,6 +4,7 @@ mod console;
 mod device_import;
 mod fixture;
 mod heartbeats;
+mod sinks;
 
 use std::{
     net::Ipv4Addr,

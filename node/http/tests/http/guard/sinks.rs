@@ -1,0 +1,29 @@
+//! The permission to test sinks.
+
+use super::{
+    fixture::{SecureApi, role},
+    send_request,
+};
+
+#[tokio::test]
+async fn testing_an_unsaved_sink_needs_the_permission_to_write_sinks() {
+    let api = SecureApi::new().await;
+    // Only a permitted caller reaches the validation, which rejects this URL.
+    let body = r#"{"spec": {"type": "webhook", "url": "x"}}"#;
+    for name in ["viewer", "operator", "admin"] {
+        let (header, token) = api.people.token(name, role(name));
+        let headers = [
+            (header, token.as_str()),
+            ("content-type", "application/json"),
+        ];
+        let response = send_request(&api, "POST", "/api/v1/sink-tests", &headers, body).await;
+
+        let problem = response.json();
+        if name == "admin" {
+            assert_eq!(problem["errors"][0]["pointer"], "#/spec/url", "{problem}");
+        } else {
+            assert_eq!(response.status, 403, "{problem}");
+            assert!(problem["detail"].to_string().contains("sinks"), "{problem}");
+        }
+    }
+}
