@@ -12,6 +12,7 @@ mod api;
 mod backup;
 mod backup_schedule;
 mod catalog;
+mod certificate_alert;
 mod changes;
 mod clickhouse;
 mod config;

@@ -1,6 +1,9 @@
 //! The results of a rule evaluation, and their summaries.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -282,6 +285,32 @@ impl Finding {
         finding.evidence.query = query_of_ids(&devices);
         finding.evidence.examples = devices;
         finding
+    }
+
+    /// Adds the devices without a valid certificate to a finding about certificates. They come first
+    /// in the sample. With `is_partial`, there may be more of them.
+    #[must_use]
+    pub fn with_locked_out(mut self, devices: &BTreeSet<String>, is_partial: bool) -> Self {
+        let subject = match devices.len() {
+            0 => return self,
+            1 => "1 device has".to_owned(),
+            count => format!("{count} devices have"),
+        };
+        let bound = if is_partial { "at least " } else { "" };
+        let expired = format!("{bound}{subject} an expired certificate and no valid one");
+
+        let evidence = &mut self.evidence;
+        evidence.summary = if self.level == Level::Clear {
+            expired
+        } else {
+            format!("{expired}; {}", evidence.summary)
+        };
+        evidence.count = evidence.count.map(|count| count + devices.len() as u64);
+        let examples = devices.iter().chain(&evidence.examples);
+        evidence.examples = examples.take(EXAMPLES_MAX).cloned().collect();
+        evidence.query = query_of_ids(&evidence.examples);
+        self.level = Level::Breached;
+        self
     }
 
     /// Reports unhealthy nodes, each described in `troubles`, and shards without an owner.

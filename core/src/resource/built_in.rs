@@ -50,7 +50,7 @@ pub(crate) fn merge_by_name<'a, T>(
 pub(crate) const BUILT_IN: [(&str, &str); 9] = [
     (
         "certificates-expiring",
-        r#"{"description":"Device certificates expire soon. Renew them, or their devices cannot connect.","type":"certificate","within":"30d"}"#,
+        r#"{"description":"Device certificates expire soon or have expired. Renew them, or their devices cannot connect.","type":"certificate","within":"30d"}"#,
     ),
     (
         "fleet-offline",

@@ -27,6 +27,8 @@ use crate::{
 };
 
 const CERTIFICATE_PAGE_SIZE: usize = 1_000;
+/// Devices with an expired certificate that an evaluation holds in memory.
+const EXPIRED_BATCH_SIZE: usize = 100_000;
 
 /// The data sources of alert rules.
 #[derive(Clone)]
@@ -240,9 +242,69 @@ impl Sources {
             after = page.next;
             if after.is_none() {
                 let finding = Finding::for_certificates(count, Vec::from_iter(devices), within);
+                let finding = Box::pin(self.add_locked_out(finding, now)).await?;
                 return Ok(Evaluation::from_iter([finding]));
             }
         }
+    }
+
+    /// Adds the devices whose active certificates have all expired. Stops at the first batch with one.
+    async fn add_locked_out(&self, finding: Finding, now: Timestamp) -> Result<Finding, Refused> {
+        let filter = Filter {
+            statuses: vec![Status::Active],
+            // Includes `now`, at which a certificate is no longer overdue.
+            ends_before: Some(now + Duration::from_millis(1)),
+            ..Filter::default()
+        };
+        let mut devices = BTreeSet::new();
+        let mut after = None;
+        loop {
+            let page = self
+                .router
+                .certificates(filter.clone(), after, CERTIFICATE_PAGE_SIZE)
+                .await?;
+            for certificate in &page.certificates {
+                devices.extend(certificate.devices().map(ToString::to_string));
+            }
+            after = page.next;
+
+            if after.is_none() || devices.len() >= EXPIRED_BATCH_SIZE {
+                self.remove_renewed(&mut devices, now).await?;
+                if after.is_none() || !devices.is_empty() {
+                    return Ok(finding.with_locked_out(&devices, after.is_some()));
+                }
+            }
+        }
+    }
+
+    /// Removes the devices with a valid certificate. A scan avoids several RPCs for each device.
+    async fn remove_renewed(
+        &self,
+        devices: &mut BTreeSet<String>,
+        now: Timestamp,
+    ) -> Result<(), Refused> {
+        let filter = Filter {
+            statuses: vec![Status::Active],
+            ends_from: Some(now + Duration::from_millis(1)),
+            ..Filter::default()
+        };
+        let mut after = None;
+        while !devices.is_empty() {
+            let page = self
+                .router
+                .certificates(filter.clone(), after, CERTIFICATE_PAGE_SIZE)
+                .await?;
+            for certificate in page.certificates.iter().filter(|one| one.not_before <= now) {
+                for device in certificate.devices() {
+                    devices.remove(device.as_str());
+                }
+            }
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     async fn sites(&self, max_lag: Duration, now: Timestamp) -> Result<Evaluation, Refused> {
