@@ -167,6 +167,41 @@ impl Attributes {
         Ok(next)
     }
 
+    /// Returns the merge patch that creates these attributes, including the empty fields.
+    /// Rollbacks, site sync and the services derive their JSON from it.
+    pub fn to_patch(&self) -> Map<String, Value> {
+        // No `..`, so that a new field does not compile until it is listed here.
+        let Self {
+            device_type,
+            site,
+            region,
+            groups,
+            tags,
+            free,
+            location,
+            maintenance,
+            derived: _,
+            unversioned: _,
+            unattached_use: _,
+            relayed: _,
+        } = self;
+
+        let fields = [
+            ("type", serde_json::json!(device_type)),
+            ("site", serde_json::json!(site)),
+            ("region", serde_json::json!(region)),
+            ("groups", serde_json::json!(groups)),
+            ("tags", serde_json::json!(tags)),
+            ("attributes", serde_json::json!(free)),
+            ("location", serde_json::json!(location)),
+            ("maintenance", serde_json::json!(maintenance)),
+        ];
+        fields
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
+    }
+
     /// Returns whether a field changed that release 0.1 does not support.
     pub(super) fn needs_0_2(&self, before: &Self) -> bool {
         self.groups != before.groups

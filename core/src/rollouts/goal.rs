@@ -478,22 +478,7 @@ fn bytes(patch: &JsonObject) -> Bytes {
 }
 
 /// Returns the merge patch that creates these attributes.
-fn as_patch(said: &Attributes) -> JsonObject {
-    let Attributes {
-        device_type,
-        site,
-        region,
-        groups,
-        tags,
-        free,
-        location,
-        maintenance,
-        derived: _,
-        unversioned: _,
-        unattached_use: _,
-        relayed: _,
-    } = said;
-    let patch = json!({ "type": device_type, "site": site, "region": region, "groups": groups, "tags": tags, "attributes": free,
-        "location": location, "maintenance": maintenance });
+fn as_patch(attributes: &Attributes) -> JsonObject {
+    let patch = serde_json::Value::Object(attributes.to_patch());
     members(&patch.to_string()).unwrap_or_default()
 }

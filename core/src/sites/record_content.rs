@@ -21,32 +21,35 @@ pub fn group_path(group: &Name) -> String {
 
 /// Encodes a device record as fields.
 pub fn encode_record(record: &DeviceRecord) -> Content {
-    let (said, at) = (&record.attributes, &record.attributes.location);
-    let facts = [
-        ("/type", &said.device_type),
-        ("/region", &said.region),
-        ("/location/zone", &at.zone),
-        ("/location/floor", &at.floor),
-        ("/location/description", &at.description),
-    ];
-    let facts = facts.into_iter();
-    let facts = facts.filter_map(|(path, text)| Some((path.to_owned(), text.as_ref()?)));
-    let maps = [("tags", &said.tags), ("attributes", &said.free)];
-    let entries = maps.into_iter().flat_map(|(map, entries)| {
-        let entries = entries.iter();
-        entries.map(move |(name, text)| (format!("/{map}/{}", escape_token(name)), text))
-    });
-    let texts = facts.chain(entries);
-    let mut content: Content = texts
-        .map(|(path, text)| (path, field(text, None)))
-        .collect();
-    let flags = [(LISTED, record.listed), ("/maintenance", said.maintenance)];
-    let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
-    let flags = flags.map(|(path, _)| path.to_owned());
-    let flags = flags.chain(said.groups.iter().map(group_path));
-    content.extend(flags.map(|path| (path, field(&true, None))));
-    let gps = at.gps.map(|gps| field(&gps, None));
-    content.extend(gps.map(|gps| ("/location/gps".to_owned(), gps)));
+    let mut patch = record.attributes.to_patch();
+    patch.remove("site");
+
+    let mut content = Content::new();
+    for (name, value) in patch {
+        match value {
+            Value::Null | Value::Bool(false) => {},
+            Value::Array(items) => {
+                for item in items.iter().filter_map(Value::as_str) {
+                    content.insert(format!("/{name}/{item}"), field(&true, None));
+                }
+            },
+            Value::Object(entries) => {
+                for (key, entry) in entries {
+                    content.insert(
+                        format!("/{name}/{}", escape_token(&key)),
+                        field(&entry, None),
+                    );
+                }
+            },
+            Value::Bool(true) | Value::Number(_) | Value::String(_) => {
+                content.insert(format!("/{name}"), field(&value, None));
+            },
+        }
+    }
+
+    if record.listed {
+        content.insert(LISTED.to_owned(), field(&true, None));
+    }
     content
 }
 

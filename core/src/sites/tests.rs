@@ -163,6 +163,28 @@ fn surviving_a_deletion_differs_from_being_recreated() {
 }
 
 #[test]
+fn record_fields_omit_the_site_and_empty_attributes() {
+    let patch =
+        r#"{"site":"hq","groups":["a"],"tags":{"x/y":""},"location":{"gps":{"lat":1.5,"lng":2}}}"#;
+    let mut record = DeviceRecord::new(Kind::Device, at(1));
+    record.attributes = Attributes::default().patched(&patch.into()).unwrap();
+    record.listed = false;
+
+    let fields: Vec<_> = content::encode_record(&record)
+        .into_iter()
+        .map(|(path, field)| format!("{path}={}", field.text))
+        .collect();
+    assert_eq!(
+        fields,
+        [
+            "/groups/a=true",
+            r#"/location/gps={"lat":1.5,"lng":2.0}"#,
+            r#"/tags/x~1y="""#
+        ]
+    );
+}
+
+#[test]
 fn a_record_round_trips_through_its_fields() {
     let patch = r#"{"type":"cam","region":"eu","groups":["a","b"],"maintenance":true,"tags":{"x/y":"1"},"attributes":{"k":"\"v\""},
         "location":{"zone":"hall","floor":"G","description":"left","gps":{"lat":52.5200066,"lng":-13.404954}}}"#;

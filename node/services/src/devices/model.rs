@@ -49,19 +49,8 @@ pub const CLASSIC: &str = "$classic";
 
 /// The merge patch that turns empty attributes into `attributes`.
 pub fn as_patch(attributes: &Attributes) -> Value {
-    let mut patch = json!({
-        "type": attributes.device_type,
-        "site": attributes.site,
-        "region": attributes.region,
-        "groups": attributes.groups,
-        "tags": attributes.tags,
-        "attributes": attributes.free,
-        "location": (!attributes.location.is_empty()).then_some(&attributes.location),
-        "maintenance": attributes.maintenance.then_some(true),
-    });
-    if let Value::Object(fields) = &mut patch {
-        let empty = [Value::Null, json!([]), json!({})];
-        fields.retain(|_, value| !empty.contains(value));
-    }
-    patch
+    let empty = [Value::Null, json!(false), json!([]), json!({})];
+    let mut patch = attributes.to_patch();
+    patch.retain(|_, value| !empty.contains(value));
+    Value::Object(patch)
 }
