@@ -65,7 +65,7 @@ mod tests;
 mod upkeep;
 
 pub use access_changes::{AccessChange, AccessChanges};
-pub use alerts::client::AlertStore;
+pub use alerts::{client::AlertStore, rpc::AlertPage};
 pub use audit::owner::ENTRIES_MAX;
 pub use bookkeeping::{
     congestion::{CongestionWindow, QueueOrder, WindowLimits, WindowPermit},

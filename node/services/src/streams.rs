@@ -1,14 +1,22 @@
-//! Applies the catalog's streams and profiles to the fleet.
+//! Applies the catalog's streams and profiles to the fleet, and reads the stream counters.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use umbel_actors::{
-    FleetRouter,
+    FleetRouter, StreamStatuses,
     tasks::{Next, Task, TaskHandle},
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::catalog::{Catalog, Kind};
+
+use crate::{access::Scope, error::ServiceError};
+
+/// Sums the counters of all nodes. Rejects a caller with a device scope.
+pub async fn statuses(router: &FleetRouter, scope: &Scope) -> Result<StreamStatuses, ServiceError> {
+    scope.require_unrestricted("stream counters")?;
+    Ok(router.stream_statuses().await)
+}
 
 /// Applies the current streams and profiles before returning, then each change until the handle is
 /// dropped.

@@ -175,18 +175,12 @@ pub(super) async fn progress(
     Extension(asker): Extension<AuthContext>,
     cluster: Scope,
 ) -> Result<Json<Following>, Problem> {
-    cluster.require_unrestricted("these counts")?;
     let services = &context.services;
-    let progress = services.fleet.configuration_progress().await?;
+    let progress = services.devices.configuration_progress(&cluster).await?;
     let scope = Scope(asker.principal.rights.scope(Area::Devices, Verb::Read));
     let mut following = Following::from(&progress);
     for id in progress.stuck {
-        if let Some(device) = services
-            .devices
-            .get(&id)
-            .await?
-            .filter(|device| scope.contains(device))
-        {
+        if let Some(device) = services.devices.find(&scope, &id).await? {
             let misfit = services
                 .devices
                 .configurations()

@@ -130,8 +130,7 @@ async fn statuses(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<RuleStatuses>, Problem> {
-    scope.require_unrestricted("the counters of rules")?;
-    let all = rules::statuses(&context.services.cluster).await;
+    let all = rules::statuses(&context.services.cluster, &scope).await?;
     let items = all.found.into_iter().map(|(name, status)| {
         let (at, last_failure) = status.last_failure.unzip();
         RuleStatus {

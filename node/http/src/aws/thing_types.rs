@@ -13,7 +13,10 @@ use umbel_core::{
     groups::DeviceType,
     ids::Name,
 };
-use umbel_services::json::{merge_objects, spec_field, spec_fields};
+use umbel_services::{
+    access::Scope,
+    json::{merge_objects, spec_field, spec_fields},
+};
 
 use super::{
     call::Call,
@@ -144,7 +147,11 @@ async fn is_used(call: &Call, name: &Name) -> Result<bool, AwsError> {
             device_type: Some(name.to_string()),
             ..Filter::default()
         };
-        let page = call.services.devices.list(filter, after, 1).await?;
+        let page = call
+            .services
+            .devices
+            .list(&Scope::UNRESTRICTED, filter, after, 1)
+            .await?;
         // A page may be empty and still have a next one.
         match page.next {
             _ if !page.devices.is_empty() => return Ok(true),

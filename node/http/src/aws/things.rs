@@ -252,8 +252,8 @@ async fn delete(
     let thing = input::thing(&thing)?;
     let expected = expected_version(&parameters)?;
     let gone = |change| Ok((Extension(change), json_response(json!({}))).into_response());
-    let device = call.services.devices.get(&thing).await?;
-    let Some(device) = device.filter(|device| scope.contains(device)) else {
+    let device = call.services.devices.find(&scope, &thing).await?;
+    let Some(device) = device else {
         return gone(Change::Nothing);
     };
     check_version(expected, device.record.thing_version())?;
@@ -279,15 +279,20 @@ async fn list(
     let limit = limit(&parameters, "maxResults")?;
     let wanted = AttributeFilter::read(&parameters)?;
     let after = after(&parameters)?;
-    let filter = scope.narrow(Filter {
+    let filter = Filter {
         device_type: parameters.get("thingTypeName").map(str::to_owned),
         query: wanted.as_ref().and_then(AttributeFilter::query),
         ..Filter::default()
-    });
-    let page = call.services.devices.list(filter, after, limit).await?;
-    let things = page.devices.iter().filter(|device| {
-        scope.contains(device) && wanted.as_ref().is_none_or(|wanted| wanted.matches(device))
-    });
+    };
+    let page = call
+        .services
+        .devices
+        .list(&scope, filter, after, limit)
+        .await?;
+    let things = page
+        .devices
+        .iter()
+        .filter(|device| wanted.as_ref().is_none_or(|wanted| wanted.matches(device)));
     let things: Vec<_> = things
         .map(|device| thing_summary(device, &call.region))
         .collect();
@@ -365,8 +370,7 @@ pub(super) async fn find_thing(
     scope: &Scope,
     thing: &DeviceId,
 ) -> Result<DeviceView, AwsError> {
-    let device = call.services.devices.get(thing).await?;
-    let device = device.filter(|device| scope.contains(device));
+    let device = call.services.devices.find(scope, thing).await?;
     device.ok_or_else(|| unknown(thing))
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use umbel_cluster::meta::Freshness;
 use umbel_core::{cluster::Release, ids::ShardId};
-use umbel_services::{changes, rules};
+use umbel_services::{access::Scope, changes, rules};
 
 use crate::support::{Api, JSON, MERGE, aws_as, call};
 
@@ -158,8 +158,9 @@ async fn a_rule_gets_a_registry_event_once_and_counts_the_rejection_by_a_schema(
         .drain_changes(crate::node::TIMEOUT)
         .await;
 
-    let (_, status) = rules::statuses(&services.cluster)
+    let (_, status) = rules::statuses(&services.cluster, &Scope::UNRESTRICTED)
         .await
+        .expect("the scope is unrestricted")
         .found
         .pop_first()
         .unwrap();

@@ -16,7 +16,10 @@ use umbel_core::{
     streams::Author,
 };
 use umbel_mqtt::broker::extensions::{RuleEffects, Rules as _};
-use umbel_services::rules::{self, RuleStatus};
+use umbel_services::{
+    access::Scope,
+    rules::{self, RuleStatus},
+};
 
 use crate::{
     node::{NOW, TIMEOUT},
@@ -60,7 +63,10 @@ fn start(api: &Api, message: &Message) -> RuleEffects {
 }
 
 async fn status(api: &Api, rule: &str) -> RuleStatus {
-    let mut all = rules::statuses(&api.node.services.cluster).await.found;
+    let mut all = rules::statuses(&api.node.services.cluster, &Scope::UNRESTRICTED)
+        .await
+        .expect("the scope is unrestricted")
+        .found;
     all.remove(&Name::parse(rule).expect("a name"))
         .expect("a rule")
 }

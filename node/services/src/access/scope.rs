@@ -1,7 +1,7 @@
-//! Device scopes, for the handlers of lists and streams.
+//! Device scopes. Services take one to limit a request to the devices of its caller.
 
 use futures_util::{StreamExt, stream};
-use umbel_actors::{DeviceView, Filter, ports::BoxFuture};
+use umbel_actors::{DeviceView, Filter, FleetRouter, ports::BoxFuture};
 use umbel_core::{
     access::{AccessScope, Verb},
     catalog::Kind as Resource,
@@ -22,6 +22,9 @@ const LOOKUP_CONCURRENCY: usize = 32;
 pub struct Scope(pub AccessScope);
 
 impl Scope {
+    /// For work that must see every device, such as the check whether a resource is in use.
+    pub const UNRESTRICTED: Self = Self(AccessScope::Everything);
+
     pub const fn is_empty(&self) -> bool {
         matches!(self.0, AccessScope::Nothing)
     }
@@ -75,11 +78,21 @@ impl Scope {
         all: Vec<T>,
         name: impl Fn(&T) -> &str,
     ) -> Vec<T> {
+        self.filter_by_device(&services.fleet, all, name).await
+    }
+
+    /// Like [`Self::filter_items`], for use inside a service.
+    pub(crate) async fn filter_by_device<T>(
+        &self,
+        router: &FleetRouter,
+        all: Vec<T>,
+        name: impl Fn(&T) -> &str,
+    ) -> Vec<T> {
         match &self.0 {
             AccessScope::Nothing => Vec::new(),
             AccessScope::Everything => all,
             AccessScope::Devices(_) => {
-                let asked = all.iter().map(|one| self.includes(services, name(one)));
+                let asked = all.iter().map(|one| self.includes(router, name(one)));
                 let asked: Vec<_> = asked.collect();
                 let included: Vec<_> = stream::iter(asked)
                     .buffered(LOOKUP_CONCURRENCY)
@@ -93,11 +106,11 @@ impl Scope {
     }
 
     /// Looks up a device and returns `true` if it is in the scope.
-    fn includes<'a>(&'a self, services: &'a Services, name: &str) -> BoxFuture<'a, bool> {
+    fn includes<'a>(&'a self, router: &'a FleetRouter, name: &str) -> BoxFuture<'a, bool> {
         let id = DeviceId::parse(name);
         Box::pin(async move {
             let Ok(id) = id else { return false };
-            let device = services.devices.get(&id).await;
+            let device = Box::pin(router.device(&id)).await;
             device.is_ok_and(|device| device.is_some_and(|device| self.contains(&device)))
         })
     }

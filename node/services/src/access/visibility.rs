@@ -60,10 +60,7 @@ pub async fn is_visible(
         return Ok(true);
     }
     let matches_any = async |filter| {
-        let counted = services
-            .devices
-            .count_devices(scope.narrow(filter), None)
-            .await?;
+        let counted = services.devices.count_devices(scope, filter, None).await?;
         if counted.tally.count == 0 && !counted.missing.is_empty() {
             return Err(Refused::Unavailable);
         }

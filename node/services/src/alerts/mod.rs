@@ -6,6 +6,7 @@
 
 mod evaluator;
 mod metrics;
+mod records;
 mod sender;
 mod service;
 mod sources;
@@ -18,7 +19,9 @@ use umbel_core::{
     time::Timestamp,
 };
 
-pub use self::{metrics::describe, sender::Sender, service::AlertService};
+pub use self::{
+    metrics::describe, records::AcknowledgedAlert, sender::Sender, service::AlertService,
+};
 
 /// Checks that a rule uses only indexed shadow fields, which only a node knows.
 pub fn check(

@@ -361,7 +361,7 @@ impl Sources {
     }
 
     async fn backups(&self) -> Option<Finding> {
-        let status = self.cluster.backup_status().await;
+        let status = self.cluster.gather_backup_status().await;
         let finding = Finding::for_backups(status.overdue, &status.summary);
         status.schedule.map(|_| finding)
     }

@@ -9,7 +9,7 @@ use umbel_actors::ports::BoxFuture;
 use utoipa::ToSchema;
 
 use super::{rpc::GetSchedule, schedule::BackupSettings};
-use crate::{cluster::ClusterService, time::Moment};
+use crate::{access::Scope, cluster::ClusterService, error::ServiceError, time::Moment};
 
 const LAST_SUCCESS: &str = "umbel_backup_last_success_timestamp_seconds";
 const MAX_AGE: &str = "umbel_backup_max_age_seconds";
@@ -119,8 +119,14 @@ impl ScheduleState {
 }
 
 impl ClusterService {
+    /// Rejects a caller with a device scope.
+    pub async fn backup_status(&self, scope: &Scope) -> Result<BackupStatus, ServiceError> {
+        scope.require_unrestricted("backups")?;
+        Ok(self.gather_backup_status().await)
+    }
+
     /// Merges the views of the nodes that respond.
-    pub fn backup_status(&self) -> BoxFuture<'_, BackupStatus> {
+    pub(crate) fn gather_backup_status(&self) -> BoxFuture<'_, BackupStatus> {
         Box::pin(async {
             let replies = self.call_all(GetSchedule, RPC_TIMEOUT).await;
             let error = replies.by_node.iter().find_map(|(node, report)| {

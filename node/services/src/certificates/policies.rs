@@ -22,7 +22,7 @@ use umbel_core::{
 };
 
 use super::{inline_policies, records::Refused};
-use crate::{Services, catalog};
+use crate::{Services, access::Scope, catalog};
 
 /// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 8;
@@ -320,9 +320,12 @@ async fn find_holders(services: &Services, names: &[Name]) -> Result<PreparedDel
     let mut held = PreparedDeletions::new();
     let mut after = None;
     while held.len() < names.len() {
-        let page = services
-            .certificates
-            .list(Filter::default(), after, SCAN_PAGE_SIZE);
+        let page = services.certificates.list(
+            &Scope::UNRESTRICTED,
+            Filter::default(),
+            after,
+            SCAN_PAGE_SIZE,
+        );
         let page = page.await?;
         for certificate in &page.certificates {
             let policies = certificate.catalog_policies().into_iter();
@@ -362,7 +365,10 @@ pub async fn find_holder(
 
     let mut after = None;
     loop {
-        let page = services.certificates.list(filter.clone(), after, page_size);
+        let page =
+            services
+                .certificates
+                .list(&Scope::UNRESTRICTED, filter.clone(), after, page_size);
         let page = page.await?;
         let found = page
             .certificates

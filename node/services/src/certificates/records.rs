@@ -15,7 +15,7 @@ use umbel_core::{
 };
 
 use super::CertificateService;
-use crate::catalog;
+use crate::{access::Scope, catalog};
 
 /// A certificate operation failed, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -109,14 +109,45 @@ impl CertificateService {
         Box::pin(async move { Ok(self.router.certificate(&id).await?) })
     }
 
-    /// Returns a page ordered by ID.
+    /// Returns `None` for a certificate outside the scope, as for one that is not registered.
+    pub fn find<'a>(
+        &'a self,
+        scope: &'a Scope,
+        id: CertificateId,
+    ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>> {
+        Box::pin(async move {
+            let found = Vec::from_iter(self.get(id).await?);
+            Ok(self.filter_by_scope(scope, found).await.pop())
+        })
+    }
+
+    /// Keeps the certificates whose devices are in the scope. A partial scope excludes unattached ones.
+    pub fn filter_by_scope<'a>(
+        &'a self,
+        scope: &'a Scope,
+        certificates: Vec<Certificate>,
+    ) -> BoxFuture<'a, Vec<Certificate>> {
+        Box::pin(
+            scope.filter_by_device(&self.router, certificates, |certificate| {
+                certificate.device.as_ref().map_or("", DeviceId::as_str)
+            }),
+        )
+    }
+
+    /// Returns a page ordered by ID. The scope can make a page shorter than `limit`.
     pub fn list(
         &self,
+        scope: &Scope,
         filter: Filter,
         after: Option<CertificateId>,
         limit: usize,
     ) -> BoxFuture<'_, Result<CertificatePage, Refused>> {
-        Box::pin(async move { Ok(self.router.certificates(filter, after, limit).await?) })
+        let scope = scope.clone();
+        Box::pin(async move {
+            let mut page = self.router.certificates(filter, after, limit).await?;
+            page.certificates = self.filter_by_scope(&scope, page.certificates).await;
+            Ok(page)
+        })
     }
 
     /// Returns a page ordered by age. Scans all certificates.

@@ -19,7 +19,10 @@ use umbel_mqtt::broker::{
     Broker, Kick, PublishError, SubscriptionView, diagnostics::DiagnosticsRequest,
 };
 
-use crate::{access::PolicyCaller, cluster::ClusterService};
+use crate::{
+    access::{PolicyCaller, Scope},
+    cluster::ClusterService,
+};
 
 pub use self::{
     diagnostics::Diagnosis,
@@ -62,8 +65,57 @@ impl ClientService {
     }
 
     /// Sessions, connected or not, in client id order.
-    pub fn list(&self, after: Option<ClientId>, limit: usize) -> BoxFuture<'_, ClientPage> {
-        self.list_clients(after, limit).boxed()
+    pub fn list<'a>(
+        &'a self,
+        scope: &'a Scope,
+        prefix: &'a str,
+        after: Option<ClientId>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<ClientPage, Refused>> {
+        Box::pin(async move {
+            let mut page = match ClientId::parse(prefix) {
+                // With a device scope, the end of the pages would reveal the IDs of other clients.
+                Ok(prefix) if scope.is_unrestricted() => self.seek(&prefix, after, limit).await?,
+                Ok(_) | Err(_) => self.list_clients(after, limit).boxed().await,
+            };
+
+            page.clients.retain(|client| client.id.starts_with(prefix));
+            page.clients = scope
+                .filter_by_device(&self.router, page.clients, |client| &client.id)
+                .await;
+            Ok(page)
+        })
+    }
+
+    /// Reads a page that starts at `prefix` or later. It has no `next` once the IDs have passed the prefix.
+    async fn seek(
+        &self,
+        prefix: &ClientId,
+        after: Option<ClientId>,
+        limit: usize,
+    ) -> Result<ClientPage, Refused> {
+        let is_first = after.is_none();
+        let mut page = self
+            .list_clients(after.or_else(|| Some(prefix.clone())), limit)
+            .boxed()
+            .await;
+        // The page starts after the prefix, which can be a client ID itself.
+        if is_first
+            && self.subscriptions(prefix).await.is_some()
+            && let Some(exact) = self.get(prefix).await?
+        {
+            page.clients.insert(0, exact);
+            if page.clients.len() > limit {
+                page.clients.pop();
+                page.next = page
+                    .clients
+                    .last()
+                    .and_then(|last| ClientId::parse(&last.id).ok());
+            }
+        }
+        page.next
+            .take_if(|next| !next.as_str().starts_with(prefix.as_str()));
+        Ok(page)
     }
 
     /// Returns a client, even if it no longer has a session.

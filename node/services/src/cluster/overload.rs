@@ -7,6 +7,7 @@ use umbel_actors::ports::BoxFuture;
 use utoipa::ToSchema;
 
 use super::{rpc::NodeRpc, service::ClusterService};
+use crate::{access::Scope, error::ServiceError};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -35,13 +36,18 @@ pub struct NodeOverload {
 }
 
 impl ClusterService {
-    pub fn overload(&self) -> BoxFuture<'_, ClusterOverload> {
-        Box::pin(async {
+    pub fn overload<'a>(
+        &'a self,
+        scope: &'a Scope,
+    ) -> BoxFuture<'a, Result<ClusterOverload, ServiceError>> {
+        Box::pin(async move {
+            scope.require_unrestricted("rejection counts")?;
+
             let replies = self.call_all(GetOverload, TIMEOUT).await;
-            ClusterOverload {
+            Ok(ClusterOverload {
                 missing_nodes: replies.missing.iter().map(|node| node.0).collect(),
                 items: replies.into_values().flatten().collect(),
-            }
+            })
         })
     }
 }

@@ -10,7 +10,7 @@ use umbel_core::{
     query::Query,
 };
 
-use crate::{Services, catalog::Refused};
+use crate::{Services, access::Scope, catalog::Refused};
 
 const PAGE_SIZE: usize = 256;
 const CONCURRENT_LOOKUPS: usize = 32;
@@ -66,7 +66,7 @@ async fn find_dependent_member(
     loop {
         let mut page = services
             .devices
-            .list(filter.clone(), after, PAGE_SIZE)
+            .list(&Scope::UNRESTRICTED, filter.clone(), after, PAGE_SIZE)
             .await
             .map_err(unavailable)?;
         page.devices.retain(|device| {

@@ -5,6 +5,7 @@ mod counts;
 mod edits;
 mod group_restrictions;
 mod model;
+mod queries;
 pub mod registry_events;
 mod tombstones;
 
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use umbel_actors::{
-    ClusterTally, DeviceView, EditError, Filter, FleetRouter, NamedPage, Page, Refused,
+    DeviceView, EditError, FleetRouter, NamedPage, Refused,
     ports::{BoxFuture, Clock},
 };
 use umbel_core::{
@@ -64,30 +65,12 @@ impl DeviceService {
         }
     }
 
+    /// Ignores scopes. Use [`Self::find`] unless the route has authorized this device.
     pub fn get<'a>(
         &'a self,
         id: &'a DeviceId,
     ) -> BoxFuture<'a, Result<Option<DeviceView>, Refused>> {
         self.router.device(id).boxed()
-    }
-
-    /// Devices in id order, after `after`.
-    pub fn list(
-        &self,
-        filter: Filter,
-        after: Option<DeviceId>,
-        limit: usize,
-    ) -> BoxFuture<'_, Result<Page, Refused>> {
-        self.router.devices(filter, after, limit).boxed()
-    }
-
-    /// Counts the matching devices, optionally grouped by the field `by`.
-    pub fn count_devices(
-        &self,
-        filter: Filter,
-        by: Option<String>,
-    ) -> BoxFuture<'_, Result<ClusterTally, Refused>> {
-        self.count_with_dynamic_groups(filter, by).boxed()
     }
 
     /// Creates a device from a JSON registration. Fails with [`EditError::Exists`] if it exists.

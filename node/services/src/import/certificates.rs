@@ -21,7 +21,10 @@ use super::{
     run::{Importer, ItemError, ItemResult, invalid, merge, retry},
     store_certificate,
 };
-use crate::certificates::{Refused, policies};
+use crate::{
+    access::Scope,
+    certificates::{Refused, policies},
+};
 
 const STATUS: &str = "status";
 /// The certificates of one thing that are searched for a restored policy.
@@ -128,7 +131,10 @@ impl Importer<'_> {
             policy: Some(Name::parse(&edit.policy).map_err(invalid)?),
             ..Filter::default()
         };
-        let page = self.services.certificates.list(filter, None, SIBLINGS_MAX);
+        let page =
+            self.services
+                .certificates
+                .list(&Scope::UNRESTRICTED, filter, None, SIBLINGS_MAX);
         let siblings = page.await.map_err(item_error)?.certificates;
         Ok(siblings.iter().any(|sibling| sibling.changed_at > edit.at))
     }

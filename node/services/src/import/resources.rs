@@ -23,7 +23,7 @@ use super::{
     run::{Importer, ItemError, ItemResult, invalid, merge, retry},
 };
 use crate::{
-    access::Grantor,
+    access::{Grantor, Scope},
     catalog::Refused,
     certificates::policies::{self, PreparedDeletions},
     devices::check_group_change,
@@ -191,7 +191,7 @@ impl Importer<'_> {
             let page = self
                 .services
                 .devices
-                .list(filter.clone(), after, 100)
+                .list(&Scope::UNRESTRICTED, filter.clone(), after, 100)
                 .await?;
             if let Some(member) = page
                 .devices

@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use umbel_core::{ids::Name, rules::Failure, time::Timestamp};
 
 use crate::{
+    access::Scope,
     cluster::{ClusterService, rpc::NodeRpc},
+    error::ServiceError,
     sinks::Gathered,
 };
 
@@ -102,7 +104,12 @@ impl NodeRpc for GetRuleStatuses {
 }
 
 /// Sums the counters of all nodes.
-pub async fn statuses(cluster: &ClusterService) -> Gathered<BTreeMap<Name, RuleStatus>> {
+pub async fn statuses(
+    cluster: &ClusterService,
+    scope: &Scope,
+) -> Result<Gathered<BTreeMap<Name, RuleStatus>>, ServiceError> {
+    scope.require_unrestricted("the counters of rules")?;
+
     let replies = cluster.call_all(GetRuleStatuses, TIMEOUT).await;
     let mut found = BTreeMap::<Name, RuleStatus>::new();
     for (name, status) in replies.by_node.into_iter().flat_map(|(_, all)| all) {
@@ -112,10 +119,10 @@ pub async fn statuses(cluster: &ClusterService) -> Gathered<BTreeMap<Name, RuleS
         sum.failures += status.failures;
         sum.last_failure = sum.last_failure.take().max(status.last_failure);
     }
-    Gathered {
+    Ok(Gathered {
         found,
         missing: replies.missing,
-    }
+    })
 }
 
 /// Messages left the change log before a rule had read them.

@@ -9,16 +9,17 @@ use axum::{Extension, Json, extract::State, http::StatusCode, response::Response
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::sleep;
-use umbel_actors::Refused;
 use umbel_core::{
-    access::AccessScope,
     alerts::{self, AlertListQuery},
     catalog::{Change, Conditions, Kind, RevisionMatch, Verb},
     ids::Name,
     json::members,
     time::{Timestamp, parse_span},
 };
-use umbel_services::access::{Principal, Scope};
+use umbel_services::{
+    access::{Principal, Scope},
+    alerts::AcknowledgedAlert,
+};
 
 use self::model::{Acknowledgement, Alert, Alerts, Deliveries, Delivery, NewSilence, RuleProblem};
 use super::{
@@ -113,16 +114,10 @@ async fn list(
     let query: AlertFilterParams = parameters.parse()?;
     let listing = AlertListQuery {
         states: parse_states(query.state.as_deref().unwrap_or("all"))?,
-        ..paged_listing(&parameters, ("rule", query.rule.as_deref()), &scope)?
+        ..paged_listing(&parameters, ("rule", query.rule.as_deref()))?
     };
     let limit = parameters.limit()?;
-    let mut page = context
-        .services
-        .fleet
-        .alerts()?
-        .list(listing)
-        .await
-        .map_err(alert_store_problem)?;
+    let mut page = context.services.alerts.list(&scope, listing).await?;
     let last = page
         .alerts
         .get(limit - 1)
@@ -156,7 +151,9 @@ async fn get(
     scope: Scope,
     PathParams(AlertPath { alert }): PathParams<AlertPath>,
 ) -> Result<Json<Alert>, Problem> {
-    Ok(Json(find(&context, &scope, alert).await?.into()))
+    Ok(Json(
+        context.services.alerts.find(&scope, alert).await?.into(),
+    ))
 }
 
 /// Acknowledge an alert.
@@ -180,19 +177,19 @@ async fn acknowledge(
     PathParams(AlertPath { alert }): PathParams<AlertPath>,
     JsonBody(said): JsonBody<Acknowledgement>,
 ) -> Result<(Extension<audit::Change>, Json<Alert>), Problem> {
-    let before = find_for_update(&context, &scope, alert).await?;
     let comment = said.comment.filter(|comment| !comment.trim().is_empty());
-    let store = context.services.fleet.alerts()?;
-    let done = store.acknowledge(alert, principal.name.to_string(), comment.clone());
-    let done = done.await.map_err(alert_store_problem)?;
-    let done = done.map_err(|why| Problem::new(Trouble::Conflict).with_detail(why.to_string()))?;
-    let change = match before.acknowledged_by {
-        Some(_) => audit::Change::Nothing,
-        None => {
-            to_audit_change(&json!({ "rule": done.rule, "group": done.group, "comment": comment }))
-        },
+    let author = principal.name.to_string();
+    let AcknowledgedAlert { alert, is_repeat } = context
+        .services
+        .alerts
+        .acknowledge(&scope, alert, author, comment.clone())
+        .await?;
+    let change = if is_repeat {
+        audit::Change::Nothing
+    } else {
+        to_audit_change(&json!({ "rule": alert.rule, "group": alert.group, "comment": comment }))
     };
-    Ok((Extension(change), Json((*done).into())))
+    Ok((Extension(change), Json(alert.into())))
 }
 
 /// Silence an alert.
@@ -225,7 +222,7 @@ async fn silence(
             "must be like `30m`, `2h` or `7d`, and at most one year",
         )
     })?;
-    let mut alert = find_for_update(&context, &scope, id).await?;
+    let mut alert = context.services.alerts.find_for_update(&scope, id).await?;
     let end = (context.services.clock.shared() + duration)
         .millis()
         .next_multiple_of(1000);
@@ -253,7 +250,7 @@ async fn silence(
         }
         sleep(SILENCE_POLLING.0).await;
         // The silence exists even if this read fails.
-        let Ok(now) = find(&context, &scope, id).await else {
+        let Ok(now) = context.services.alerts.find(&scope, id).await else {
             break;
         };
         alert = now;
@@ -280,7 +277,7 @@ async fn unsilence(
     scope: Scope,
     PathParams(AlertPath { alert: id }): PathParams<AlertPath>,
 ) -> Result<StatusCode, Problem> {
-    let alert = find_for_update(&context, &scope, id).await?;
+    let alert = context.services.alerts.find_for_update(&scope, id).await?;
     let conflict = |detail: String| Problem::new(Trouble::Conflict).with_detail(detail);
     let found = alert.silenced_by.as_ref().and_then(|name| {
         let stored = read(&context, |catalog| {
@@ -353,16 +350,10 @@ async fn deliveries(
                 "`alert` must be the number of an alert",
             )
         })?,
-        ..paged_listing(&parameters, ("channel", query.channel.as_deref()), &scope)?
+        ..paged_listing(&parameters, ("channel", query.channel.as_deref()))?
     };
     let limit = parameters.limit()?;
-    let mut page = context
-        .services
-        .fleet
-        .alerts()?
-        .deliveries(listing)
-        .await
-        .map_err(alert_store_problem)?;
+    let mut page = context.services.alerts.deliveries(&scope, listing).await?;
     let last = page.get(limit - 1).filter(|_| page.len() > limit);
     let last = last.map(|last| format!("false.{}", last.id));
     page.truncate(limit);
@@ -415,7 +406,6 @@ fn parse_states(word: &str) -> Result<Vec<alerts::State>, Problem> {
 fn paged_listing(
     parameters: &Parameters,
     (parameter, value): (&str, Option<&str>),
-    scope: &Scope,
 ) -> Result<AlertListQuery, Problem> {
     let name = value.map(Name::parse).transpose();
     let wrong = |error: umbel_core::ids::NameError| {
@@ -428,63 +418,10 @@ fn paged_listing(
             Some((is_open.parse().ok()?, id.parse().ok()?))
         })?,
         limit: u32::try_from(parameters.limit()? + 1).unwrap_or(u32::MAX),
-        ..scoped_listing(scope)?
-    })
-}
-
-fn scoped_listing(scope: &Scope) -> Result<AlertListQuery, Problem> {
-    let within = match &scope.0 {
-        AccessScope::Nothing => return Err(Problem::new(Trouble::Forbidden)),
-        AccessScope::Devices(devices) => Some(devices.clone()),
-        AccessScope::Everything => None,
-    };
-    Ok(AlertListQuery {
-        within,
-        limit: 1,
         ..AlertListQuery::default()
     })
 }
 
-async fn find(context: &Context, scope: &Scope, id: u64) -> Result<alerts::Alert, Problem> {
-    let listing = AlertListQuery {
-        alert: Some(id),
-        ..scoped_listing(scope)?
-    };
-    let mut page = context
-        .services
-        .fleet
-        .alerts()?
-        .list(listing)
-        .await
-        .map_err(alert_store_problem)?;
-    page.alerts
-        .pop()
-        .ok_or_else(|| Problem::not_found("alert", &id.to_string()))
-}
-
-async fn find_for_update(
-    context: &Context,
-    scope: &Scope,
-    id: u64,
-) -> Result<alerts::Alert, Problem> {
-    let alert = find(context, scope, id).await?;
-    if !alert.is_within(&scope.0, true) {
-        let detail = "this alert is about the cluster: use credentials without a device scope";
-        return Err(Problem::new(Trouble::Forbidden).with_detail(detail));
-    }
-    Ok(alert)
-}
-
 fn to_audit_change(what: &serde_json::Value) -> audit::Change {
     audit::Change::patched(None, &members(&what.to_string()).unwrap_or_default())
-}
-
-/// Replaces the default message, which mentions a device.
-fn alert_store_problem(why: Refused) -> Problem {
-    if matches!(why, Refused::Unavailable | Refused::NotOwner) {
-        return Problem::from(why).with_detail(
-            "alerts are stored in shard 0, which is unavailable: run `umbel ctl status`",
-        );
-    }
-    why.into()
 }

@@ -80,11 +80,10 @@ pub(super) async fn list(
         .one("limit")
         .map_or(Ok(PAGE_MAX), |_| parameters.limit())?;
     let services = &context.services;
-    let mut page = services
+    let page = services
         .devices
-        .list(super::camera_filter(&scope), after, limit)
+        .list(&scope, super::all_cameras(), after, limit)
         .await?;
-    page.devices.retain(|device| scope.contains(device));
     let ids: Vec<_> = page
         .devices
         .iter()

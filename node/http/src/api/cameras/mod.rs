@@ -43,10 +43,14 @@ pub(super) fn is_route(path: &str) -> bool {
 
 /// Returns a filter for the cameras in the scope.
 fn camera_filter(scope: &Scope) -> Filter {
-    scope.narrow(Filter {
+    scope.narrow(all_cameras())
+}
+
+fn all_cameras() -> Filter {
+    Filter {
         query: Some(Query::parse(cameras::QUERY).expect("the camera query is valid")),
         ..Filter::default()
-    })
+    }
 }
 
 /// Parses a case-insensitive camera ID.
@@ -61,8 +65,7 @@ async fn find_camera(
     scope: &Scope,
     id: &DeviceId,
 ) -> Result<DeviceView, Problem> {
-    let device = context.services.devices.get(id).await?;
-    let camera =
-        device.filter(|one| scope.contains(one) && cameras::is_camera(&one.record.attributes));
+    let device = context.services.devices.find(scope, id).await?;
+    let camera = device.filter(|one| cameras::is_camera(&one.record.attributes));
     camera.ok_or_else(|| Problem::not_found("camera", id.as_str()))
 }

@@ -12,6 +12,7 @@ use umbel_core::{
     query::Query,
 };
 use umbel_pki::certificate_id;
+use umbel_services::access::Scope;
 
 use super::{super::Context, read};
 use crate::problem::{Dependent, Kind as Trouble, Problem};
@@ -107,10 +108,12 @@ async fn devices(
 ) -> Result<Vec<Dependent>, Problem> {
     let mut after = None;
     loop {
-        let page = context
-            .services
-            .devices
-            .list(filter.clone(), after, DEPENDENTS_MAX);
+        let page = context.services.devices.list(
+            &Scope::UNRESTRICTED,
+            filter.clone(),
+            after,
+            DEPENDENTS_MAX,
+        );
         let mut page = page.await?;
         if let Some(group) = group {
             page.devices
@@ -128,10 +131,12 @@ async fn devices(
 async fn certificates(context: &Context, filter: Filter) -> Result<Vec<Dependent>, Problem> {
     let mut after = None;
     loop {
-        let page = context
-            .services
-            .certificates
-            .list(filter.clone(), after, DEPENDENTS_MAX);
+        let page = context.services.certificates.list(
+            &Scope::UNRESTRICTED,
+            filter.clone(),
+            after,
+            DEPENDENTS_MAX,
+        );
         let page = page.await?;
         if !page.certificates.is_empty() || page.next.is_none() {
             let ids = page.certificates.iter().map(|one| one.id.to_string());

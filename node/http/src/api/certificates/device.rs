@@ -6,7 +6,7 @@ use umbel_core::{
     json::Json as Value,
     time::Timestamp,
 };
-use umbel_services::time::Moment;
+use umbel_services::{access::Scope, time::Moment};
 
 use super::{
     model::{Certificates, CertificatesChanged, DeviceRevocation, without_pem},
@@ -50,7 +50,7 @@ pub(crate) async fn list(
     let after = parameters.after(|key| key.parse().ok())?;
     let certificates = &context.services.certificates;
     let page = certificates
-        .list(filter, after, parameters.limit()?)
+        .list(&Scope::UNRESTRICTED, filter, after, parameters.limit()?)
         .await?;
     let next = page.next.map(|next| next.to_string());
     let items = page.certificates.into_iter();

@@ -131,9 +131,9 @@ pub(super) async fn list(
     let after = parameters.after(|key| key.parse().ok())?;
     let certificates = &context.services.certificates;
     let page = certificates
-        .list(filter, after, parameters.limit()?)
+        .list(&scope, filter, after, parameters.limit()?)
         .await?;
-    let items = filter_by_scope(&context, &scope, page.certificates).await;
+    let items = page.certificates;
     let next = page.next.map(|next| next.to_string());
     Ok(parameters.page(next.as_deref(), |next| Certificates {
         items: items
@@ -248,7 +248,7 @@ pub(super) async fn register(
         .into_iter()
         .chain(recorded.clone())
         .collect();
-    if all.len() > filter_by_scope(&context, &scope, all).await.len() {
+    if all.len() > certificates.filter_by_scope(&scope, all).await.len() {
         let detail = "this certificate does not belong to a device in your device scope";
         return Err(Problem::new(Kind::Forbidden).with_detail(detail));
     }
@@ -420,35 +420,18 @@ fn audit_fields(certificate: &Certificate) -> JsonObject {
     members.collect()
 }
 
-/// Keeps the certificates whose devices are in the scope.
-async fn filter_by_scope(
-    context: &Context,
-    scope: &Scope,
-    all: Vec<Certificate>,
-) -> Vec<Certificate> {
-    let device = |one: &Certificate| one.device.clone();
-    let named: Vec<_> = all
-        .into_iter()
-        .map(|one| (device(&one).map_or_else(String::new, String::from), one))
-        .collect();
-    let services = &context.services;
-    let reached = scope
-        .filter_items(services, named, |(device, _)| device)
-        .await;
-    reached.into_iter().map(|(_, one)| one).collect()
-}
-
 /// Returns a registered certificate that is in the scope, or 404.
 pub(super) async fn find_in_scope(
     context: &Context,
     scope: &Scope,
     path: &CertificatePath,
 ) -> Result<Certificate, Problem> {
-    let found = context.services.certificates.get(path.id()?).await?;
-    let mut reached = filter_by_scope(context, scope, found.into_iter().collect()).await;
-    reached
-        .pop()
-        .ok_or_else(|| Problem::not_found(CERTIFICATE, &path.id))
+    let found = context
+        .services
+        .certificates
+        .find(scope, path.id()?)
+        .await?;
+    found.ok_or_else(|| Problem::not_found(CERTIFICATE, &path.id))
 }
 
 fn filter(parameters: &Parameters) -> Result<Filter, Problem> {

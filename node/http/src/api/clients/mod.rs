@@ -13,11 +13,7 @@ use umbel_core::{
     json::{Json as Value, JsonObject},
 };
 use umbel_mqtt::broker::Kick;
-use umbel_services::{
-    Services,
-    access::Scope,
-    clients::{Client, ClientPage},
-};
+use umbel_services::{access::Scope, clients::Client};
 
 use self::model::{Clients, Subscriptions};
 use super::{
@@ -60,52 +56,15 @@ pub(super) async fn list(
     let after = parameters.after(|key| ClientId::parse(key).ok())?;
     let (services, limit) = (&context.services, parameters.limit()?);
     let prefix = parameters.text("prefix")?.unwrap_or_default();
-    let mut page = match ClientId::parse(&prefix) {
-        // With a device scope, the end of the pages would reveal the IDs of other clients.
-        Ok(prefix) if scope.is_unrestricted() => seek(services, &prefix, after, limit).await?,
-        Ok(_) | Err(_) => services.clients.list(after, limit).await,
-    };
-    page.clients.retain(|client| client.id.starts_with(&prefix));
+    let page = services.clients.list(&scope, &prefix, after, limit).await?;
     let next = page.next.as_ref().map(ClientId::as_str);
     let missing_shards: Vec<_> = page.missing.iter().map(|shard| shard.0).collect();
-    let items = scope.filter_items(services, page.clients, |client| &client.id);
-    let items = items.await;
+    let items = page.clients;
     Ok(parameters.page(next, |next| Clients {
         items,
         next,
         missing_shards,
     }))
-}
-
-/// Reads a page that starts at `prefix` or later. It has no `next` once the IDs have passed the prefix.
-async fn seek(
-    services: &Services,
-    prefix: &ClientId,
-    after: Option<ClientId>,
-    limit: usize,
-) -> Result<ClientPage, Problem> {
-    let is_first = after.is_none();
-    let mut page = services
-        .clients
-        .list(after.or_else(|| Some(prefix.clone())), limit)
-        .await;
-    // The page starts after the prefix, which can be a client ID itself.
-    if is_first
-        && services.clients.subscriptions(prefix).await.is_some()
-        && let Some(exact) = services.clients.get(prefix).await?
-    {
-        page.clients.insert(0, exact);
-        if page.clients.len() > limit {
-            page.clients.pop();
-            page.next = page
-                .clients
-                .last()
-                .and_then(|last| ClientId::parse(&last.id).ok());
-        }
-    }
-    page.next
-        .take_if(|next| !next.as_str().starts_with(prefix.as_str()));
-    Ok(page)
 }
 
 /// List the subscriptions of an MQTT client.

@@ -39,8 +39,7 @@ pub(super) async fn status(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<BackupStatus>, Problem> {
-    scope.require_unrestricted("backups")?;
-    Ok(Json(context.services.cluster.backup_status().await))
+    Ok(Json(context.services.cluster.backup_status(&scope).await?))
 }
 
 /// The data to back up besides the replicated data.

@@ -21,6 +21,5 @@ pub(crate) async fn get(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<ClusterOverload>, Problem> {
-    scope.require_unrestricted("rejection counts")?;
-    Ok(Json(context.services.cluster.overload().await))
+    Ok(Json(context.services.cluster.overload(&scope).await?))
 }

@@ -69,9 +69,14 @@ pub(crate) async fn count(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let filter = scope.narrow(parse_device_filter(&parameters, &context.services.catalog)?);
-    let counted =
-        reject_unreliable_zero(context.services.devices.count_devices(filter, None).await?)?;
+    let filter = parse_device_filter(&parameters, &context.services.catalog)?;
+    let counted = reject_unreliable_zero(
+        context
+            .services
+            .devices
+            .count_devices(&scope, filter, None)
+            .await?,
+    )?;
     Ok(Json(DeviceCount::from(counted)).into_response())
 }
 
@@ -93,7 +98,7 @@ pub(crate) async fn counts(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
-    let filter = scope.narrow(parse_device_filter(&parameters, catalog)?);
+    let filter = parse_device_filter(&parameters, catalog)?;
     let by = parameters.one("by").unwrap_or_default();
     catalog
         .countable(by)
@@ -103,7 +108,7 @@ pub(crate) async fn counts(
         context
             .services
             .devices
-            .count_devices(filter, Some(by.to_owned()))
+            .count_devices(&scope, filter, Some(by.to_owned()))
             .await?,
     )?;
     Ok(Json(DeviceCounts::new(by, counted, limit)).into_response())

@@ -64,10 +64,10 @@ pub(crate) async fn list(
     if !ids.is_empty() {
         filter = filter.within_scope(&Query::any_id(&ids).map_err(invalid_id)?);
     }
-    let (mut devices, next) = read_page(services, scope.narrow(filter), &parameters).await?;
+    let (mut devices, next) = read_page(services, &scope, filter, &parameters).await?;
     // The query also matches IDs that differ in case.
     let is_selected = |id: &str| ids.is_empty() || ids.iter().any(|one| one.as_str() == id);
-    devices.retain(|device| scope.contains(device) && is_selected(device.id.as_str()));
+    devices.retain(|device| is_selected(device.id.as_str()));
     Ok(parameters.page(next.as_deref(), |next| Devices {
         items: devices
             .iter()
@@ -95,6 +95,7 @@ fn invalid_id(detail: String) -> Problem {
 /// Returns the devices and the key for the next cursor.
 async fn read_page(
     services: &Services,
+    scope: &Scope,
     filter: Filter,
     parameters: &Parameters,
 ) -> Result<(Vec<DeviceView>, Option<String>), Problem> {
@@ -105,14 +106,14 @@ async fn read_page(
         let after = parameters.after(|key| DeviceId::parse(key).ok())?;
         let page = services
             .devices
-            .list(filter, after, parameters.limit()?)
+            .list(scope, filter, after, parameters.limit()?)
             .await?;
         return Ok((page.devices, page.next.map(|id| id.to_string())));
     }
     let after = parameters.after(|key| sort.parse_cursor(key))?;
     let page = services
-        .fleet
-        .sorted_devices(filter, sort, after, parameters.limit()?);
+        .devices
+        .list_sorted(scope, filter, sort, after, parameters.limit()?);
     let page = page.await?.ok_or_else(|| {
         Problem::new(Kind::Conflict).with_detail(format!(
             "sorting by `{sort}` needs release 0.3 or later on every node: finish the upgrade, or sort by `id`"

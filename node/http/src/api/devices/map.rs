@@ -75,7 +75,7 @@ pub(crate) async fn get(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
-    let filter = scope.narrow(parse_device_filter(&parameters, catalog)?);
+    let filter = parse_device_filter(&parameters, catalog)?;
     let mut view = view(&parameters)?;
     catalog.read(|catalog| {
         let sites = catalog.site_positions().into_iter();
@@ -87,7 +87,7 @@ pub(crate) async fn get(
         None => 0,
     };
     let level = view.level();
-    let (map, missing) = context.services.fleet.map(filter, view).await?;
+    let (map, missing) = context.services.devices.map(&scope, filter, view).await?;
     let bytes = encode_map(&map, level, missing.len() + silent);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response())
 }

@@ -36,11 +36,7 @@ pub(crate) async fn list(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<Quarantine>, Problem> {
-    let all = context.services.fleet.quarantined().await?;
-    let services = &context.services;
-    let some = scope
-        .filter_items(services, all, |one| one.device.as_str())
-        .await;
+    let some = context.services.devices.quarantined(&scope).await?;
     let items = some.into_iter().map(Into::into).collect();
     Ok(Json(Quarantine { items }))
 }

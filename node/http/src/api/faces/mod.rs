@@ -81,10 +81,8 @@ impl<'a> DeviceCaller<'a> {
         let name = names.find_map(|name| name).ok_or_else(missing)?;
         let unknown = || Problem::not_found("device", name);
         let id = DeviceId::parse(name).map_err(|_no_id| unknown())?;
-        let device = context.services.devices.get(&id).await?;
-        let device = device
-            .filter(|device| self.scope.contains(device))
-            .ok_or_else(unknown)?;
+        let device = context.services.devices.find(&self.scope, &id).await?;
+        let device = device.ok_or_else(unknown)?;
         if names.flatten().any(|other| other != name) {
             let detail =
                 format!("the caller is the device `{name}`, but the request names another device");

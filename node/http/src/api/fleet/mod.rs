@@ -66,10 +66,9 @@ impl Summaries {
         scope: &Scope,
     ) -> Result<Arc<ClusterTally>, Refused> {
         let count = async {
-            let all = scope.narrow(Filter::default());
             let counted = services
                 .devices
-                .count_devices(all, Some("state".to_owned()))
+                .count_devices(scope, Filter::default(), Some("state".to_owned()))
                 .await?;
             Ok(Arc::new(counted))
         };
@@ -102,7 +101,7 @@ async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>
         };
         services
             .devices
-            .count_devices(scope.narrow(filter), Some(by.to_owned()))
+            .count_devices(scope, filter, Some(by.to_owned()))
     };
     let classes = |by| try_join_all(CLASSES.map(|(query, _)| tally(query, by)));
     let places = try_join(classes("site"), classes("region"));

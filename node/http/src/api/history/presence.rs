@@ -197,7 +197,7 @@ pub(super) async fn outages(
             presences: vec![Presence::Offline],
             ..Filter::default()
         };
-        let counted = services.devices.count_devices(filter, None).await?;
+        let counted = services.devices.count_devices(&scope, filter, None).await?;
         if !counted.missing.is_empty() {
             return Err(umbel_actors::Refused::Unavailable.into());
         }

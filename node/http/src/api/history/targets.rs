@@ -51,11 +51,7 @@ impl Subject {
         let since = if scope.is_unrestricted() && !is_itself {
             Timestamp::default()
         } else {
-            let view = services
-                .devices
-                .get(&id)
-                .await?
-                .filter(|view| scope.contains(view));
+            let view = services.devices.find(scope, &id).await?;
             let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
             view.record.created_at
         };
@@ -107,7 +103,7 @@ impl DevicePager {
     ) -> Result<Self, Problem> {
         let counted = services
             .devices
-            .count_devices(scope.narrow(filter.clone()), None)
+            .count_devices(scope, filter.clone(), None)
             .await?;
         check_count(counted.tally.count)?;
         Ok(Self::new(filter, None))
@@ -128,12 +124,10 @@ impl DevicePager {
         scope: &Scope,
     ) -> Result<Option<Vec<DeviceView>>, Problem> {
         while !self.is_at_end {
-            let filter = scope.narrow(self.filter.clone());
-            let mut page = services
+            let page = services
                 .devices
-                .list(filter, self.after.take(), PAGE_MAX)
+                .list(scope, self.filter.clone(), self.after.take(), PAGE_MAX)
                 .await?;
-            page.devices.retain(|device| scope.contains(device));
             self.is_at_end = page.next.is_none();
             self.after = page.next;
             if !page.devices.is_empty() {

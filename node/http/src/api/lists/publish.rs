@@ -120,11 +120,12 @@ pub(super) async fn publish(
 async fn notify(context: &Context, list: &ListId, version: u64, budget: &mut usize) -> usize {
     let (mut after, mut notified) = (None, 0);
     while *budget > 0 {
-        let page =
-            context
-                .services
-                .devices
-                .list(status::devices_of(list), after, PAGE_MAX.min(*budget));
+        let page = context.services.devices.list(
+            &Scope::UNRESTRICTED,
+            status::devices_of(list),
+            after,
+            PAGE_MAX.min(*budget),
+        );
         let Ok(page) = page.await else { break };
         *budget = budget.saturating_sub(page.devices.len());
         let ids = page

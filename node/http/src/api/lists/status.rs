@@ -11,6 +11,7 @@ use umbel_core::{
     lists::{Delivery, ListId, Source, Status},
     shadow::{Origin, Reply, Request, ShadowKind, Verb},
 };
+use umbel_services::access::Scope;
 use utoipa::ToSchema;
 
 use super::{ListNameParams, SiteList, list_name, lists};
@@ -174,7 +175,12 @@ pub(super) async fn of_site(
     let page = context
         .services
         .devices
-        .list(devices_of(&list.id), after, parameters.limit()?)
+        .list(
+            &Scope::UNRESTRICTED,
+            devices_of(&list.id),
+            after,
+            parameters.limit()?,
+        )
         .await?;
     let version = list.lists.page(&list.id, String::new(), 0).await?.1.version;
     let issuer = list.lists.issuer().await?;

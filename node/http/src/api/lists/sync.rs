@@ -195,12 +195,7 @@ async fn resolve_device(
         return Err(Problem::new(Kind::Forbidden)
             .with_detail("`device_id` does not match the device of the certificate"));
     }
-    let device = context
-        .services
-        .devices
-        .get(&id)
-        .await?
-        .filter(|device| Scope(reach).contains(device));
+    let device = context.services.devices.find(&Scope(reach), &id).await?;
     Ok((
         id,
         device.ok_or_else(|| Problem::not_found("device", named))?,

@@ -263,7 +263,11 @@ pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Optio
     if let Some(selector) = selector {
         let counted = services
             .devices
-            .count_devices(Filter::default().within_scope(selector), None)
+            .count_devices(
+                &Scope::UNRESTRICTED,
+                Filter::default().within_scope(selector),
+                None,
+            )
             .await
             .ok()?;
         count = counted.missing.is_empty().then_some(counted.tally.count)?;

@@ -9,7 +9,6 @@ use axum::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use umbel_actors::caller;
 use umbel_core::{
     changes::history::{History, Progress, Revision, field_changes},
     configurations::VERSION,
@@ -323,13 +322,13 @@ async fn reject_configuration(
 }
 
 async fn load(context: &Context, path: &ShadowPath, scope: &Scope) -> Result<History, Problem> {
-    let fleet = &context.services.fleet;
-    let mut history = fleet.shadow_history(&path.id, path.shadow()).await?.ok_or_else(|| {
-        Problem::new(Kind::Conflict)
-            .with_detail("the shadow history needs release 0.4 on every node, without `cluster.hold_release`")
-    })?;
-    history.restrict(&path.id.clone().into(), &scope.0, caller::author().as_ref());
-    Ok(history)
+    let devices = &context.services.devices;
+    let history = devices.shadow_history(scope, &path.id, path.shadow());
+    history.await?.ok_or_else(|| {
+        Problem::new(Kind::Conflict).with_detail(
+            "the shadow history needs release 0.4 on every node, without `cluster.hold_release`",
+        )
+    })
 }
 
 fn find_state(history: History, version: u64) -> Result<JsonObject, Problem> {

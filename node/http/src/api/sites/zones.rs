@@ -89,7 +89,7 @@ pub(crate) async fn list(
         context
             .services
             .devices
-            .count_devices(scope.narrow(filter), Some("zone".to_owned()))
+            .count_devices(&scope, filter, Some("zone".to_owned()))
     };
     let (all, online) = (
         count(Vec::new()).await?,

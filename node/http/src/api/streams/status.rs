@@ -109,8 +109,7 @@ pub(super) async fn list(
     Extension(asker): Extension<AuthContext>,
     scope: Scope,
 ) -> Result<Json<StreamStatuses>, Problem> {
-    scope.require_unrestricted("stream counters")?;
-    let mut counted = context.services.fleet.stream_statuses().await;
+    let mut counted = umbel_services::streams::statuses(&context.services.fleet, &scope).await?;
     let streams = context
         .services
         .catalog

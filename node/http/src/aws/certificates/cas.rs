@@ -289,7 +289,10 @@ async fn has_active(call: &Call, issuer: CertificateId) -> Result<bool, AwsError
     };
     let mut after = None;
     loop {
-        let page = call.services.certificates.list(filter.clone(), after, 1);
+        let page = call
+            .services
+            .certificates
+            .list(&Scope::UNRESTRICTED, filter.clone(), after, 1);
         let page = page.await.map_err(certificate_refused)?;
         if !page.certificates.is_empty() {
             return Ok(true);

@@ -320,21 +320,21 @@ pub(super) async fn page(
         after,
     } = marked;
     let certificates = &call.services.certificates;
-    let (found, next) = if let Some(is_ascending) = is_ascending {
+    if let Some(is_ascending) = is_ascending {
         let order = AgePageRequest {
             is_ascending,
             after,
             limit: u16::try_from(limit + 1).unwrap_or(u16::MAX),
         };
         let found = certificates.by_age(filter, order).await.map_err(refused)?;
-        pagination::page(found, limit, |last| marker(last.made_at, &last.id))
+        let (found, next) = pagination::page(found, limit, |last| marker(last.made_at, &last.id));
+        Ok((certificates.filter_by_scope(scope, found).await, next))
     } else {
-        let page = certificates.list(filter, after.map(|(_, id)| id), limit);
+        let page = certificates.list(scope, filter, after.map(|(_, id)| id), limit);
         let page = page.await.map_err(refused)?;
         let next = page.next.map(|id| marker(Timestamp::default(), &id));
-        (page.certificates, next)
-    };
-    Ok((filter_by_scope(call, scope, found).await, next))
+        Ok((page.certificates, next))
+    }
 }
 
 /// Returns a registered certificate that is in the scope, or a not-found error.
@@ -349,30 +349,17 @@ pub(super) async fn find_certificate(
             .map_err(|why: umbel_core::certificates::CertificateIdError| {
                 AwsError::invalid(why.to_string())
             })?;
-    let found = call.services.certificates.get(id).await.map_err(refused)?;
-    let found = filter_by_scope(call, scope, found.into_iter().collect()).await;
-    found.into_iter().next().ok_or_else(unknown)
+    let found = call.services.certificates.find(scope, id).await;
+    found.map_err(refused)?.ok_or_else(unknown)
 }
 
 pub(super) async fn is_in_scope(call: &Call, scope: &Scope, one: &Certificate) -> bool {
-    !filter_by_scope(call, scope, vec![one.clone()])
+    !call
+        .services
+        .certificates
+        .filter_by_scope(scope, vec![one.clone()])
         .await
         .is_empty()
-}
-
-/// Keeps the certificates in the scope. Unattached ones are visible only without a device scope.
-pub(super) async fn filter_by_scope(
-    call: &Call,
-    scope: &Scope,
-    all: Vec<Certificate>,
-) -> Vec<Certificate> {
-    let services = &call.services;
-    let name = |one: &Certificate| one.device.clone().map_or_else(String::new, String::from);
-    let named: Vec<_> = all.into_iter().map(|one| (name(&one), one)).collect();
-    let reached = scope
-        .filter_items(services, named, |(device, _)| device)
-        .await;
-    reached.into_iter().map(|(_, one)| one).collect()
 }
 
 fn parse_settable_status(word: &str) -> Result<Status, AwsError> {

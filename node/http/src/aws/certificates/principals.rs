@@ -15,7 +15,7 @@ use umbel_core::{
 };
 use umbel_services::access::Scope;
 
-use super::{attached, audit_fields, filter_by_scope, find_certificate, refused};
+use super::{attached, audit_fields, find_certificate, refused};
 use crate::{
     audit::Change,
     aws::{
@@ -181,9 +181,12 @@ async fn arns(
         ..Filter::default()
     };
     let (after, limit) = (after(parameters)?, limit(parameters, "maxResults")?);
-    let page = call.services.certificates.list(filter, after, limit);
+    let page = call
+        .services
+        .certificates
+        .list(&scope, filter, after, limit);
     let page = page.await.map_err(refused)?;
-    let found = filter_by_scope(call, &scope, page.certificates).await;
+    let found = page.certificates;
     let arns = found
         .iter()
         .map(|one| (call.arn("cert", &one.id.to_string()), attachment_type(one)));
@@ -212,7 +215,7 @@ pub(crate) async fn has_attached(call: &Call, thing: &DeviceId) -> Result<bool, 
             ..Filter::default()
         };
         let page = certificates
-            .list(filter, after, SCAN_PAGE_SIZE)
+            .list(&Scope::UNRESTRICTED, filter, after, SCAN_PAGE_SIZE)
             .await
             .map_err(refused)?;
         if page.certificates.iter().any(|one| attached(one).is_some()) {

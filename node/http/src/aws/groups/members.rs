@@ -170,11 +170,15 @@ async fn things_of(
             catalog.group_descendants(&name, true)
         }));
     }
-    let filter = scope.narrow(Filter {
+    let filter = Filter {
         query: query(&call, &groups)?,
         ..Filter::default()
-    });
-    let page = call.services.devices.list(filter, after, limit).await?;
+    };
+    let page = call
+        .services
+        .devices
+        .list(&scope, filter, after, limit)
+        .await?;
     // Queries ignore case, but group names do not.
     let has_query = Group::from_resource(&group).query.is_some();
     let is_in = |device: &DeviceView| {
@@ -182,7 +186,7 @@ async fn things_of(
         has_query || groups.iter().any(|name| of.contains(name))
     };
     let things = page.devices.iter();
-    let things = things.filter(|device| scope.contains(device) && is_in(device));
+    let things = things.filter(|device| is_in(device));
     let things: Vec<_> = things.map(|device| device.id.as_str()).collect();
     let next = page.next.map(|next| cursor::encode(next.as_str()));
     Ok(json_response(

@@ -143,7 +143,6 @@ async fn tally(call: &Call, said: &AggregationRequest) -> Result<Tally, AwsError
     let scope = call.authorize(Verb::Read, Area::Devices)?;
     let catalog = &call.services.catalog;
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
-    let filter = scope.narrow(filter);
     let by = said.aggregation_field.as_deref().unwrap_or(FIELD_DEFAULT);
     catalog
         .countable(by)
@@ -151,7 +150,7 @@ async fn tally(call: &Call, said: &AggregationRequest) -> Result<Tally, AwsError
     let counted = call
         .services
         .devices
-        .count_devices(filter, Some(by.to_owned()))
+        .count_devices(&scope, filter, Some(by.to_owned()))
         .await?;
     if counted.missing.is_empty() {
         return Ok(counted.tally);

@@ -79,7 +79,6 @@ async fn search(
     let said: SearchIndexRequest = parse_body(&body)?;
     let catalog = &call.services.catalog;
     let filter = filter(catalog, said.index_name.as_deref(), &said.query_string)?;
-    let filter = scope.narrow(filter);
     let limit = said.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     if limit == 0 {
         return Err(AwsError::invalid("maxResults must be 1 or more"));
@@ -92,9 +91,9 @@ async fn search(
     let page = call
         .services
         .devices
-        .list(filter, after.transpose()?, limit);
+        .list(&scope, filter, after.transpose()?, limit);
     let page = page.await?;
-    let things = page.devices.iter().filter(|device| scope.contains(device));
+    let things = page.devices.iter();
     let things: Vec<_> = things.map(thing_document).collect();
     let next = page.next.map(|next| cursor::encode(next.as_str()));
     Ok(read_only_response(
