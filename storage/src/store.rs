@@ -283,7 +283,7 @@ impl State for StateStore {
     ) -> Result<Pairs, ReadError> {
         // Nodes cache the cluster map by its revision, so a scan must not see a part of an entry.
         let map_shard = self.shard(shard).ok().filter(|_| table == Table::Cluster);
-        let _applied = map_shard.map(|shard| shard.applied.lock());
+        let _storing = map_shard.map(|shard| shard.storing.lock());
 
         let prefix = row_key(shard, table as u8, prefix);
         let after = after.map(|after| row_key(shard, table as u8, after));

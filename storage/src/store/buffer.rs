@@ -179,6 +179,7 @@ impl StateStore {
             return Err(StateError::Full);
         }
         crash::point("state.apply.before");
+        let _storing = self.shard(id)?.storing.lock();
         let changed = self.with_rows(id, |rows| {
             self.ensure_not_behind(id)?;
             apply::apply(rows, id, applied, index, meta, plan)

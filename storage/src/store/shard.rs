@@ -11,6 +11,8 @@ use crate::state::{AppliedMark, Digest, Health};
 pub(super) struct Shard {
     /// Held while the shard changes.
     pub(super) applied: Mutex<Applied>,
+    /// Held only while one entry or the buffer is written. Locked after `applied`, before `switching`.
+    pub(super) storing: Mutex<()>,
     /// Changes after the position in `applied`. Modified only under that lock.
     pub(super) buffer: RwLock<WriteBuffer>,
     /// Held while a snapshot is written or all rows are replaced. Locked before `applied`.

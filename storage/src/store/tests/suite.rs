@@ -311,3 +311,15 @@ fn a_scan_of_the_cluster_map_never_sees_a_part_of_an_entry() {
         }
     });
 }
+
+#[test]
+fn a_scan_of_the_cluster_map_continues_while_writes_are_paused() {
+    let disk = Disk::new();
+    let store = disk.store.as_ref().unwrap();
+    let write = Write::put(Table::Cluster, [1_u8], vec![1_u8]);
+    store.apply(S, 1, b"", &[write]).unwrap();
+
+    let _paused = store.shard(S).unwrap().applied.lock();
+    let rows = store.scan(S, Table::Cluster, &[], None, 9).unwrap();
+    assert_eq!(rows.len(), 1);
+}
