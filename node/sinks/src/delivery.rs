@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     ids::Name,
@@ -139,7 +139,22 @@ impl Delivery {
         }
     }
 
+    /// Waits for the retry delay of the failure that created this deferred spool.
+    async fn wait_for_retry_after(&self) {
+        let until = *self.queue.deferred_until.lock();
+        if let Some(until) = until
+            && self.spool != SpoolId::Waiting
+            && until > Instant::now()
+        {
+            self.queue
+                .stats
+                .failed(self.direction(), "the destination requested a retry delay");
+            sleep_until(until).await;
+        }
+    }
+
     async fn deliver(mut self) -> SpoolId {
+        self.wait_for_retry_after().await;
         while self.has_spool() {
             let pause = match self.with_one_connection().await {
                 Ok(()) => RECONNECT_DELAY,
@@ -271,6 +286,9 @@ impl Delivery {
         let Some(batch) = self.batch.as_mut().filter(|_| may_defer) else {
             return sent;
         };
+        let delay = sent.as_ref().err().and_then(|failure| failure.retry_after);
+        *self.queue.deferred_until.lock() =
+            delay.map(|delay| Instant::now() + delay.min(RETRY_AFTER_MAX));
         self.queue.defer(&mut batch.items, Defer::All).await?;
         self.apply_outcomes().await?;
         if self.batch.is_some() { sent } else { Ok(()) }

@@ -57,6 +57,8 @@ pub(crate) struct Queue {
     /// The numbers of the records in the spool.
     pub(crate) spooled: Mutex<Range<u64>>,
     pub(crate) deferred_ids: watch::Sender<BTreeSet<SpoolId>>,
+    /// The time before which a newly deferred destination wants no retry.
+    pub(crate) deferred_until: Mutex<Option<tokio::time::Instant>>,
     limits: Mutex<SpoolLimits>,
     pending: Mutex<Pending>,
     has_pending: Notify,
@@ -108,6 +110,7 @@ impl Queue {
             started_at: host.now(),
             spooled: Mutex::default(),
             deferred_ids: watch::Sender::default(),
+            deferred_until: Mutex::default(),
             host,
             stats,
             limits: Mutex::new(limits),

@@ -11,6 +11,8 @@ use crate::{
     record::{RecordId, put_message},
 };
 
+const RETRY_AFTER: Duration = Duration::from_millis(300);
+
 #[derive(Default)]
 struct Functions {
     throttled: Option<&'static str>,
@@ -33,7 +35,10 @@ impl Connection for Functions {
         let mut result = Ok(());
         for item in items {
             if aws::resource_of(&item.record) == self.throttled {
-                result = Err(SendError::from("throttled".to_owned()));
+                result = Err(SendError {
+                    detail: "throttled".to_owned(),
+                    retry_after: Some(RETRY_AFTER),
+                });
             } else {
                 self.received.push(item.record.id.number);
                 item.outcome = Some(Outcome::Delivered);
@@ -110,4 +115,18 @@ async fn a_throttled_function_blocks_no_other_and_keeps_its_order_after_a_restar
     after.remove_if_empty(spool).await.unwrap();
     push(&after, 5_001, "slow");
     assert_eq!(drain(&after, SpoolId::Waiting, None).await, [5_001]);
+}
+
+#[tokio::test]
+async fn a_deferred_delivery_waits_for_the_requested_delay() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, queue) = queue(folder.path());
+    push(&queue, 0, "slow");
+    let start = Instant::now();
+    drain(&queue, SpoolId::Waiting, Some("slow")).await;
+
+    let mut delivery = Delivery::new("s".parse().unwrap(), Arc::clone(&queue), 1);
+    delivery.spool = *queue.deferred_ids.borrow().first().unwrap();
+    delivery.wait_for_retry_after().await;
+    assert!(start.elapsed() >= RETRY_AFTER);
 }
