@@ -239,6 +239,14 @@ fn entry_time(wall: Timestamp, shared: Timestamp) -> Timestamp {
     }
 }
 
+/// Returns the old and new values, except those of a shadow: an erasure cannot reach the server log.
+fn loggable_values(entry: &Entry) -> [Option<&str>; 2] {
+    if entry.shadow_device().is_some() {
+        return [None, None];
+    }
+    [entry.before.as_deref(), entry.after.as_deref()]
+}
+
 /// Logs an entry that cannot be stored in the audit log.
 fn log_unstored(entry: &Entry, why: &'static str) {
     count_entries("log", 1);
@@ -253,6 +261,7 @@ fn log_unstored(entry: &Entry, why: &'static str) {
         ..
     } = entry;
     let (name, device) = (name.as_deref(), device.as_deref());
+    let [before, after] = loggable_values(entry);
     tracing::warn!(
         by,
         verb,
@@ -263,8 +272,8 @@ fn log_unstored(entry: &Entry, why: &'static str) {
         count,
         request = entry.request,
         address = entry.address.map(tracing::field::display),
-        before = entry.before.as_deref(),
-        after = entry.after.as_deref(),
+        before,
+        after,
         "{why}"
     );
 }
@@ -284,5 +293,30 @@ mod tests {
         let times =
             [0, 5_010, 9_000].map(|wall| entry_time(Timestamp::from_millis(wall), shared).millis());
         assert_eq!(times, [5_000, 5_010, 5_000]);
+    }
+
+    #[test]
+    fn shadow_values_stay_out_of_the_server_log() {
+        let entry = |kind: &str| Entry {
+            stamp: AuditId {
+                at: Timestamp::default(),
+                origin: 1,
+                number: 1,
+            },
+            by: String::new(),
+            proof: umbel_core::audit::AuditCredential::Local,
+            address: None,
+            request: String::new(),
+            verb: "change".to_owned(),
+            kind: kind.to_owned(),
+            name: None,
+            device: Some("lamp".to_owned()),
+            status: 200,
+            before: Some("1".to_owned()),
+            after: Some("2".to_owned()),
+            count: 1,
+        };
+        assert_eq!(loggable_values(&entry("shadow")), [None, None]);
+        assert_eq!(loggable_values(&entry("device")), [Some("1"), Some("2")]);
     }
 }
