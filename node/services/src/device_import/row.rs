@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use futures_util::{FutureExt as _, future::try_join_all};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use umbel_actors::{DeviceView, EditError, ports::BoxFuture};
 use umbel_core::{
@@ -40,6 +40,7 @@ pub(super) struct Plan {
     pub(super) needs_certificate: bool,
     /// `None` if the device does not exist.
     revision: Option<u64>,
+    patch: String,
     site: Option<String>,
     csr: Option<SigningRequest>,
 }
@@ -65,6 +66,20 @@ fn invalid(detail: impl Into<String>) -> ServiceError {
 
 fn content(row: &DeviceRow) -> Result<&ValidRow, ServiceError> {
     row.content.as_ref().map_err(invalid)
+}
+
+/// Returns the row's patch without a change to an enrollment marker, which protects the ID from claims.
+fn patch_keeping_marker(row: &ValidRow, stored: &Attributes) -> Result<String, ServiceError> {
+    let mut patch: Value = serde_json::from_slice(&row.patch).map_err(internal)?;
+    // A marker starts with its date.
+    let has_marker = stored
+        .free
+        .get(ENROLLMENT_ATTRIBUTE)
+        .is_some_and(|value| value.starts_with(|c: char| c.is_ascii_digit()));
+    if has_marker && let Some(Value::Object(attributes)) = patch.get_mut("attributes") {
+        attributes.remove(ENROLLMENT_ATTRIBUTE);
+    }
+    Ok(patch.to_string())
 }
 
 impl<'a> RowImporter<'a> {
@@ -142,8 +157,9 @@ impl<'a> RowImporter<'a> {
         let before = current
             .map(|device| device.record.attributes.clone())
             .unwrap_or_default();
+        let patch = patch_keeping_marker(row, &before)?;
         let next = before
-            .patched(&row.patch)
+            .patched(&patch.clone().into())
             .map_err(|error| invalid(error.to_string()))?;
         let grantor = Grantor::new(self.services, &self.rights);
         Box::pin(grantor.check_record(&row.device, current, &next)).await?;
@@ -180,6 +196,7 @@ impl<'a> RowImporter<'a> {
             difference: difference(&fields(&before), &fields(&next)),
             needs_certificate,
             revision: current.map(|device| device.record.revision),
+            patch,
             site: next.site,
             csr: csr.map_err(|error| invalid(format!("csr: {error}")))?,
         })
@@ -196,12 +213,22 @@ impl<'a> RowImporter<'a> {
         };
         let certificates = Box::pin(self.services.fleet.certificates_of(id)).await?;
         let now = self.services.clock.wall();
-        Ok(certificates.iter().any(|certificate| {
+        let has_valid = certificates.iter().any(|certificate| {
             certificate.status == Status::Active
                 && certificate.not_after > now
                 && (certificate.origin != ORIGIN
                     || enrolled_with(&device.record, &certificate.id.to_string()))
-        }))
+        });
+
+        let is_blocked = certificates
+            .iter()
+            .any(|certificate| matches!(certificate.status, Status::Revoked | Status::Inactive));
+        if is_blocked && !has_valid {
+            return Err(invalid(
+                "the device's certificate is revoked or inactive: remove the row, or import it separately with --reissue (certificates=all)",
+            ));
+        }
+        Ok(has_valid)
     }
 
     /// `uncertain` keeps the plan of an attempt with an unknown outcome, which a retry would find unchanged.
@@ -218,11 +245,11 @@ impl<'a> RowImporter<'a> {
         let devices = &self.services.devices;
         let written = if plan.revision.is_some() {
             let patched = devices
-                .patch(&row.device, row.patch.clone(), plan.revision)
+                .patch(&row.device, plan.patch.clone().into(), plan.revision)
                 .await;
             ensure_listed(self.services, &row.device, patched).await
         } else {
-            devices.create(&row.device, row.patch.clone()).await
+            devices.create(&row.device, plan.patch.clone().into()).await
         };
         match written {
             Ok(_) => Ok(plan),

@@ -185,6 +185,9 @@ impl Job {
                 },
             }
         }
+        if !record.import.state.is_active() {
+            return Ok(record.import.state);
+        }
         record.import.reason = None;
         Ok(State::Completed)
     }
@@ -229,6 +232,10 @@ impl Job {
         self.caller.audit(changes).await;
         self.store.append(record, &failures, &certificates).await?;
         self.store.save(record).await?;
+        if !record.import.state.is_active() {
+            // A client may have finished its download without this page.
+            return Ok(());
+        }
 
         // The keys can be downloaded now, so a repeated import may skip these devices.
         let markers: Vec<_> = certificates

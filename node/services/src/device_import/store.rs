@@ -6,7 +6,13 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_actors::ports::BoxFuture;
-use umbel_core::time::Timestamp;
+use umbel_core::{
+    catalog::{self, Catalog},
+    ids::Name,
+    time::Timestamp,
+    users::{Token, User},
+};
+use umbel_pki::sha256_hex;
 
 use super::{
     DeviceImport, DeviceImportCertificate, DeviceImportCounts, DeviceImportRow,
@@ -71,7 +77,7 @@ impl ImportStore {
     pub fn new(services: &Arc<Services>, owner: &str) -> Self {
         Self {
             services: Arc::clone(services),
-            key: format!("device-imports/{owner}"),
+            key: services.catalog.read(|catalog| list_key(catalog, owner)),
         }
     }
 
@@ -322,6 +328,31 @@ impl ImportStore {
     }
 }
 
+/// A name can be reused, so the key includes a digest of the owner's credential.
+fn list_key(catalog: &Catalog, owner: &str) -> String {
+    match credential_of(catalog, owner) {
+        Some(credential) => format!(
+            "device-imports/{owner}/{}",
+            sha256_hex(credential.as_bytes())
+        ),
+        None => format!("device-imports/{owner}"),
+    }
+}
+
+fn credential_of(catalog: &Catalog, owner: &str) -> Option<String> {
+    if let Some(token) = owner.strip_prefix("token:") {
+        let name = Name::parse(token).ok()?;
+        return Token::from_resource(catalog.get(catalog::Kind::Token, &name)?)?.secret;
+    }
+
+    let name = User::parse_name(owner)?;
+    let user = User::from_resource(catalog.get(catalog::Kind::User, &name)?);
+    let identity = user
+        .identity
+        .map(|(issuer, subject)| format!("{issuer} {subject}"));
+    identity.or(user.password)
+}
+
 fn new_record(total: usize, now: Timestamp) -> Record {
     let import = DeviceImport {
         id: format!("{:016x}", rand::random::<u64>()),
@@ -381,5 +412,36 @@ mod tests {
         assert_eq!(state(LEASE), Some(State::Running));
         assert_eq!(state(LEASE * 2), Some(State::Interrupted));
         assert_eq!(state(RETENTION), None);
+    }
+
+    #[test]
+    fn a_reused_name_has_its_own_imports() {
+        for (kind, owner, spec) in [
+            (
+                catalog::Kind::Token,
+                "token:a",
+                r#"{"user":"u","secret":"HASH"}"#,
+            ),
+            (catalog::Kind::User, "a", r#"{"password":"$argon2id$HASH"}"#),
+            (
+                catalog::Kind::User,
+                "a",
+                r#"{"issuer":"i","subject":"HASH"}"#,
+            ),
+        ] {
+            let key = |digit: &str, revision: u64| {
+                let resource = catalog::Resource {
+                    spec: spec.replace("HASH", &digit.repeat(64)),
+                    revision,
+                    changed_at: Timestamp::default(),
+                    changed_by: String::new(),
+                };
+                let mut catalog = Catalog::default();
+                catalog.put(kind, &Name::parse("a").unwrap(), Some(resource));
+                list_key(&catalog, owner)
+            };
+            assert_eq!(key("1", 1), key("1", 2), "{spec}");
+            assert_ne!(key("1", 1), key("2", 2), "{spec}");
+        }
     }
 }

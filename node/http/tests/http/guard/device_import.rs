@@ -1,12 +1,23 @@
 //! Device imports, as a caller with a token runs them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
-use umbel_core::access::Permissions;
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
+use umbel_actors::ports::BoxFuture;
+use umbel_core::{access::Permissions, device_import::DeviceFile};
 use umbel_pki::Signer;
-use umbel_services::device_import::{DeviceImportState, ImportStore};
+use umbel_services::{
+    Services,
+    device_import::{
+        CertificateMode, DeviceChange, DeviceImportState, ImportCaller, ImportOptions, ImportStore,
+        start,
+    },
+    error::ServiceError,
+};
 
 use super::{
     fixture::{SecureApi, hq_operator, role},
@@ -210,4 +221,86 @@ async fn every_failed_row_is_listed_across_pages() {
         .into_iter()
         .flat_map(|page| page["items"].as_array().unwrap());
     assert!(rows.map(|row| row["line"].as_u64().unwrap()).eq(2..=1101));
+}
+
+#[tokio::test]
+async fn a_repeated_import_keeps_enrollment_markers_and_blocked_certificates() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    let file = "id,enrolment\na,allowed\nb,allowed";
+    let path = admin.start("certificates=missing", file).await;
+    admin.wait(&path).await;
+    assert_eq!(admin.counts("", file).await["unchanged"], 2);
+
+    let issued = admin.get(&format!("{path}/certificates")).await;
+    for (at, verb) in ["revoke", "deactivate"].into_iter().enumerate() {
+        let id = issued["items"][at]["id"].as_str().unwrap();
+        let response = admin
+            .send("POST", &format!("certificates/{id}/{verb}"), "{}")
+            .await;
+        assert!(response.status < 300, "{response:?}");
+    }
+    assert_eq!(
+        admin.counts("certificates=missing", file).await["failed"],
+        2
+    );
+    assert_eq!(
+        admin.counts("certificates=all", file).await["certificates"],
+        2
+    );
+}
+
+/// Interrupts its import in the middle of a batch, as an expired lease does.
+struct InterruptingCaller {
+    services: Arc<Services>,
+    _running: oneshot::Sender<()>,
+}
+
+impl ImportCaller for InterruptingCaller {
+    fn authorize(&self) -> BoxFuture<'_, Result<Arc<Permissions>, ServiceError>> {
+        Box::pin(async { Ok(Arc::new(role("admin"))) })
+    }
+
+    fn audit(&self, _changes: Vec<DeviceChange>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let key = "device-imports/local";
+            let values = self.services.fleet.kv().expect("a store");
+            let until = self.services.clock.shared() + Duration::from_hours(1);
+            let mut stored = Box::pin(values.get(key)).await.expect("a read");
+            while let Some(list) = stored.filter(|list| list.contains("running")) {
+                let next = list.replace("running", "interrupted");
+                stored = Box::pin(values.swap(key, Some(list), next, until))
+                    .await
+                    .expect("a write");
+            }
+        })
+    }
+}
+
+#[tokio::test]
+async fn keys_stored_after_an_interruption_are_issued_again() {
+    let api = SecureApi::new().await;
+    let admin = User::new(&api, "admin", role("admin"));
+    admin.create_ca().await;
+    let (running, ended) = oneshot::channel();
+    let caller = InterruptingCaller {
+        services: Arc::clone(&api.node.services),
+        _running: running,
+    };
+    let options = ImportOptions {
+        certificates: CertificateMode::Missing,
+        validity: None,
+    };
+    let store = || ImportStore::new(&api.node.services, "local");
+    let file = DeviceFile::new(b"id\na").unwrap();
+    let import = start(store(), Box::new(caller), file, options)
+        .await
+        .unwrap();
+    timeout(TIMEOUT, ended).await.unwrap().unwrap_err();
+
+    let import = store().get(&import.id).await.unwrap();
+    assert_eq!(import.state, DeviceImportState::Interrupted);
+    let repeated = admin.counts("certificates=missing", "id\na").await;
+    assert_eq!(repeated["certificates"], 1);
 }
