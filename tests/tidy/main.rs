@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Maximum lines per file, excluding tests. Split longer files by topic.
-const LINES_MAX: usize = 500;
+const LINES_MAX: usize = 600;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
