@@ -28,6 +28,7 @@ impl Invariants {
             let (Some(node), id) = (process.node.get(), process.id) else {
                 continue;
             };
+
             for status in process.enter(|| node.shards.status()) {
                 let shard = status.shard;
                 if let Some(term) = status.term {
@@ -38,17 +39,19 @@ impl Invariants {
                         ));
                     }
                 }
+
                 if status.queued > settings.cluster(id).limits.queue_commands_max {
                     trace::violation(format_args!(
                         "G9: node {id} queues {} writes for shard {shard}",
                         status.queued
                     ));
                 }
-                if let Some(why) = status.quarantined {
+                if let Some(reason) = status.quarantined {
                     trace::violation(format_args!(
-                        "node {id} quarantines shard {shard} on an intact disk: {why}"
+                        "node {id} quarantines shard {shard} on an intact disk: {reason}"
                     ));
                 }
+
                 if self.checked.insert((id, shard), status.applied) != Some(status.applied) {
                     self.check_replica(process, shard);
                 }

@@ -161,13 +161,13 @@ pub(crate) fn current_name() -> String {
 }
 
 /// Fails the run, unless the running process has already crashed.
-pub(crate) fn fail(why: impl std::fmt::Display) {
+pub(crate) fn fail(reason: impl std::fmt::Display) {
     let has_crashed = CURRENT
         .lock()
         .as_ref()
         .is_some_and(|process| process.has_crashed());
     if !has_crashed {
-        trace::violation(format_args!("{} {why}", current_name()));
+        trace::violation(format_args!("{} {reason}", current_name()));
     }
 }
 

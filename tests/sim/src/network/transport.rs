@@ -148,14 +148,17 @@ impl Transport for Endpoint {
         node: NodeId,
         service: Service,
         body: Bytes,
-        within: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (caller, response) = oneshot::channel();
-        let sent = self.send(node, service, body, Some((caller, within)));
+        let sent = self.send(node, service, body, Some((caller, time_limit)));
+
         Box::pin(async move {
             sent?;
-            match timeout(within, response).await {
-                Ok(Ok(response)) => response.map_err(|why| PeerError::Refused { node, why }),
+            match timeout(time_limit, response).await {
+                Ok(Ok(response)) => {
+                    response.map_err(|reason| PeerError::Refused { node, why: reason })
+                },
                 Ok(Err(_)) | Err(_) => Err(PeerError::Unknown(node)),
             }
         })
