@@ -62,8 +62,8 @@ impl Clock {
 
 /// Returns the time that a process with this environment sees.
 fn observed_time(environment: Vec<(String, String)>) -> Result<i64> {
-    let told = Command::new("date").arg("+%s").envs(environment).output()?;
-    Ok(String::from_utf8(told.stdout)?.trim().parse()?)
+    let output = Command::new("date").arg("+%s").envs(environment).output()?;
+    Ok(String::from_utf8(output.stdout)?.trim().parse()?)
 }
 
 /// Locates libfaketime in Debian's per-architecture directory.

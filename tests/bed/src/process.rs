@@ -81,13 +81,14 @@ impl Process {
                 return Ok(Some(None));
             }
             // The file may be partially written.
-            let told = fs::read(&file).ok();
-            let ports = told.and_then(|text| serde_json::from_slice::<Value>(&text).ok());
+            let contents = fs::read(&file).ok();
+            let ports = contents.and_then(|text| serde_json::from_slice::<Value>(&text).ok());
             Ok(ports.map(Some))
         })?;
-        let listens = ports.is_some();
+
+        let is_listening = ports.is_some();
         self.ports = ports.unwrap_or_default();
-        Ok(listens)
+        Ok(is_listening)
     }
 
     /// Deserializes the ports file.

@@ -19,19 +19,23 @@ pub struct SlowDisk(Child);
 
 impl SlowDisk {
     /// Delays every log sync of the process by `by`. Needs root and strace.
-    pub fn attach(process: u32, by: Duration) -> Result<Self> {
-        let inject = format!("inject={CALLS}:delay_enter={}", by.as_micros());
+    pub fn attach(process: u32, delay: Duration) -> Result<Self> {
+        let inject = format!("inject={CALLS}:delay_enter={}", delay.as_micros());
         let mut tracer = Command::new("strace")
             .args(["-e", &format!("trace={CALLS}"), "-e", &inject])
             .args(["-o", "/dev/null", "-p", &writer(process)?])
             .stderr(Stdio::piped())
             .spawn()
             .context("strace, which makes a disk slow, does not start")?;
-        let said = tracer.stderr.take().context("strace has no output")?;
+        let stderr = tracer.stderr.take().context("strace has no output")?;
         let this = Self(tracer);
-        let first = BufReader::new(said).lines().next().transpose()?;
-        let first = first.unwrap_or_default();
-        ensure!(first.contains("attached"), "{first} (strace needs root)");
+
+        let first_line = BufReader::new(stderr).lines().next().transpose()?;
+        let first_line = first_line.unwrap_or_default();
+        ensure!(
+            first_line.contains("attached"),
+            "{first_line} (strace needs root)"
+        );
         Ok(this)
     }
 }
