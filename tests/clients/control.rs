@@ -79,17 +79,19 @@ fn boto3_searches_and_counts_things() {
 fn boto3_manages_groups_types_and_tags_on_the_control_plane() {
     let node = Node::start();
     signed(&node, "boto_groups.py");
+
     let server = format!("http://{}", node.at.http);
     let log = umbel(&["ctl", "--server", &server, "audit"]);
-    for told in [
+    for words in [
         ["building", "group"],
         ["lamp-2", "device"],
         ["lamp", "type"],
     ] {
-        let is_told = |line: &str| told.iter().all(|word| line.contains(word));
-        assert!(log.out.lines().any(is_told), "{told:?}: {log:?}");
+        let has_words = |line: &str| words.iter().all(|word| line.contains(word));
+        assert!(log.out.lines().any(has_words), "{words:?}: {log:?}");
     }
-    let found = umbel(&[
+
+    let devices = umbel(&[
         "ctl",
         "--server",
         &server,
@@ -97,7 +99,7 @@ fn boto3_manages_groups_types_and_tags_on_the_control_plane() {
         "-q",
         "group:building",
     ]);
-    assert!(found.out.contains("lamp-2") && !found.out.contains("lamp-1"));
+    assert!(devices.out.contains("lamp-2") && !devices.out.contains("lamp-1"));
 }
 
 #[test]
@@ -136,20 +138,25 @@ fn boto3_switches_registry_events_on_with_the_keys_of_a_development_node() {
 
 /// Runs a script with additional restricted tokens, and checks that the audit log has lines with
 /// these words.
-fn audited(script: &str, told: &[[&str; 3]]) {
+fn audited(script: &str, expected: &[[&str; 3]]) {
     let node = Node::start();
-    let viewer = token(&node, "viewer", &["--role", "viewer"]);
-    let doors = token(
+    let viewer_token = token(&node, "viewer", &["--role", "viewer"]);
+    let door_token = token(
         &node,
         "doors",
         &["--role", "operator", "--devices", "type:door"],
     );
-    signed_with(&node, script, &["--viewer", &viewer, "--doors", &doors]);
+    signed_with(
+        &node,
+        script,
+        &["--viewer", &viewer_token, "--doors", &door_token],
+    );
+
     let server = format!("http://{}", node.at.http);
     let log = umbel(&["ctl", "--server", &server, "audit", "--all"]);
-    for words in told {
-        let is_told = |line: &str| words.iter().all(|word| line.contains(word));
-        assert!(log.out.lines().any(is_told), "{words:?}: {log:?}");
+    for words in expected {
+        let has_words = |line: &str| words.iter().all(|word| line.contains(word));
+        assert!(log.out.lines().any(has_words), "{words:?}: {log:?}");
     }
 }
 

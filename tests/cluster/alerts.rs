@@ -45,22 +45,23 @@ fn region(gateway: &Member, region: &str) -> Vec<RawMqtt> {
 
 /// Returns the event and the rule or group of each notified alert.
 fn notified_alerts(receiver: &Receiver, path: &str) -> Vec<String> {
-    let messages = receiver.received(path).into_iter().map(|one| one.json());
+    let messages = receiver.received(path).into_iter().map(|item| item.json());
     let alerts = messages.flat_map(|message| message["alerts"].as_array().unwrap().clone());
-    let said = |one: Value| {
+    let summarize = |item: Value| {
         format!(
             "{} {}",
-            one["event"],
-            one.get("group").unwrap_or_else(|| &one["rule"])
+            item["event"],
+            item.get("group").unwrap_or_else(|| &item["rule"])
         )
     };
-    let mut told = alerts
-        .map(|one| said(one).replace('"', ""))
+
+    let mut summaries = alerts
+        .map(|item| summarize(item).replace('"', ""))
         .collect::<Vec<_>>();
-    told.sort();
+    summaries.sort();
     // The devices of the dead gateway can go offline across two evaluations, and the later ones are announced too.
-    told.dedup_by(|one, other| one == other && one == "firing south");
-    told
+    summaries.dedup_by(|item, other| item == other && item == "firing south");
+    summaries
 }
 
 fn evaluator(cluster: &Cluster) -> usize {
@@ -79,10 +80,11 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
     let evaluator = evaluator(&cluster);
     let survivor = cluster.others(evaluator)[0];
     let witness = cluster.node(survivor);
-    let web = Receiver::start(|path, before| (path != "/slow" || before > 0).then_some((200, "")));
+
+    let receiver =
+        Receiver::start(|path, before| (path != "/slow" || before > 0).then_some((200, "")));
     for name in ["phone", "slow"] {
-        let spec =
-            json!({"type": "webhook", "url": web.url(&format!("/{name}")), "secret": "sealed"});
+        let spec = json!({"type": "webhook", "url": receiver.url(&format!("/{name}")), "secret": "sealed"});
         send(
             witness,
             "PUT",
@@ -90,10 +92,11 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
             &json!({ "spec": spec }),
         );
     }
-    let at_once = json!({"spec": {"for": "0s", "every": "1s"}});
-    send(witness, "PATCH", "alert-rules/region-offline", &at_once);
-    let off = json!({"spec": {"disabled": true}});
-    send(witness, "PATCH", "alert-rules/fleet-offline", &off);
+
+    let immediate = json!({"spec": {"for": "0s", "every": "1s"}});
+    send(witness, "PATCH", "alert-rules/region-offline", &immediate);
+    let disabled = json!({"spec": {"disabled": true}});
+    send(witness, "PATCH", "alert-rules/fleet-offline", &disabled);
     let (mut north, _south) = (
         region(witness, "north"),
         region(cluster.node(evaluator), "south"),
@@ -108,7 +111,8 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
         &format!("alerts/{}/acknowledge", firing["id"]),
         &json!({}),
     );
-    let hanging = web.wait_for("/slow", 1);
+
+    let hanging = receiver.wait_for("/slow", 1);
     eventually("one notification is recorded as delivered", || {
         let log = witness.get("/api/v1/deliveries?channel=phone")?;
         (log["items"][0]["status"] == "delivered").then_some(())
@@ -117,16 +121,17 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
     cluster.node_mut(evaluator).kill();
     let witness = cluster.node(survivor);
     assert_eq!(alert(witness, "south", "firing")["cause"], "ours");
-    let again = web.wait_for("/slow", 2);
+    let retried = receiver.wait_for("/slow", 2);
     assert_eq!(
-        again[1].headers["webhook-id"],
+        retried[1].headers["webhook-id"],
         hanging[0].headers["webhook-id"]
     );
     assert_eq!(alert(witness, "north", "acknowledged")["id"], firing["id"]);
-    send(witness, "PATCH", "alert-rules/nodes-down", &at_once);
+
+    send(witness, "PATCH", "alert-rules/nodes-down", &immediate);
     let expected = ["firing nodes-down", "firing north", "firing south"];
     eventually("all three alerts are notified", || {
-        (notified_alerts(&web, "/phone") == expected).then_some(())
+        (notified_alerts(&receiver, "/phone") == expected).then_some(())
     });
 
     cluster.node_mut(evaluator).start();
@@ -140,10 +145,10 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
     }));
     alert(witness, "north", "resolved");
     eventually("the resolutions are notified", || {
-        let mut told = notified_alerts(&web, "/phone");
+        let mut notified = notified_alerts(&receiver, "/phone");
         // Shard 0 moves back to its node meanwhile, which may repeat an in-flight notification.
-        told.dedup();
-        (told.get(3..)? == ["resolved nodes-down", "resolved north"]).then_some(())
+        notified.dedup();
+        (notified.get(3..)? == ["resolved nodes-down", "resolved north"]).then_some(())
     });
-    assert_eq!(notified_alerts(&web, "/phone")[..3], expected);
+    assert_eq!(notified_alerts(&receiver, "/phone")[..3], expected);
 }

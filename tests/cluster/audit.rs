@@ -21,48 +21,53 @@ fn audited_numbers(node: &Member) -> Option<Vec<usize>> {
         "ctl", "--server", &server, "-o", "json", "audit", "--device", "lamp", "--since", "1h",
         "--all",
     ];
-    let told = umbel(&arguments);
-    let told: Value = serde_json::from_str(&told.out).ok()?;
-    if told.get("missing_shards").is_some() {
+
+    let output = umbel(&arguments);
+    let output: Value = serde_json::from_str(&output.out).ok()?;
+    if output.get("missing_shards").is_some() {
         return None;
     }
-    let entries = told["items"].as_array()?.iter().rev();
-    let after =
+
+    let entries = output["items"].as_array()?.iter().rev();
+    let numbers =
         entries.filter_map(|entry| entry["after"]["attributes"]["n"].as_str()?.parse().ok());
-    Some(after.collect())
+    Some(numbers.collect())
 }
 
 /// G1: a change that was confirmed is in the log, whichever nodes died since.
 #[test]
 fn the_audit_log_keeps_all_changes_in_order_across_a_node_kill() {
     let mut cluster = Cluster::start();
-    let made = cluster.node(0).http(
+    let created = cluster.node(0).http(
         "PUT",
         "/api/v1/devices/lamp",
         &[("content-type", "application/json")],
         b"{}",
     );
-    assert_eq!(made.unwrap().status, 201);
+    assert_eq!(created.unwrap().status, 201);
     for number in 0..60 {
         change(cluster.node(number % 3), number);
     }
+
     let owner = cluster.owner_of("lamp");
     cluster.node_mut(owner).kill();
     let others = cluster.others(owner);
     for number in 60..100 {
         change(cluster.node(others[number % 2]), number);
     }
-    let all: Vec<usize> = (0..100).collect();
+
+    let expected: Vec<usize> = (0..100).collect();
     for n in &others {
-        let told = eventually(format!("node {n} reads the whole log"), || {
+        let numbers = eventually(format!("node {n} reads the whole log"), || {
             audited_numbers(cluster.node(*n))
         });
-        assert_eq!(told, all);
+        assert_eq!(numbers, expected);
     }
+
     cluster.node_mut(owner).start();
     cluster.wait_until_stable();
-    let told = eventually("the restarted node reads the audit log", || {
+    let numbers = eventually("the restarted node reads the audit log", || {
         audited_numbers(cluster.node(owner))
     });
-    assert_eq!(told, all);
+    assert_eq!(numbers, expected);
 }

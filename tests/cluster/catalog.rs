@@ -23,6 +23,7 @@ fn confirmed_resources_survive_a_meta_leader_kill_and_a_rerun_completes_apply() 
         )
         .unwrap();
     }
+
     let leader = eventually("the meta group has a leader", || {
         cluster.node(0).get("/api/v1/cluster")?["meta_leader"].as_u64()
     });
@@ -30,31 +31,39 @@ fn confirmed_resources_survive_a_meta_leader_kill_and_a_rerun_completes_apply() 
         .indices()
         .find(|n| cluster.id(*n) == leader)
         .unwrap();
-    let asked = cluster.indices().find(|n| *n != leader).unwrap();
-    let file = cluster.node(asked).folder().join("groups.yaml");
+    let follower = cluster.indices().find(|n| *n != leader).unwrap();
+
+    let file = cluster.node(follower).folder().join("groups.yaml");
     fs::write(&file, text).unwrap();
-    let (server, file) = (cluster.node(asked).server(), file.display().to_string());
+    let (server, file) = (cluster.node(follower).server(), file.display().to_string());
     let apply = move || {
         umbel(&[
             "ctl", "--server", &server, "apply", "-f", &file, "-o", "json",
         ])
     };
+
     let first = thread::spawn(apply.clone());
     eventually("`apply` is in progress", || {
-        (count(cluster.node(asked))? > 20).then_some(())
+        (count(cluster.node(follower))? > 20).then_some(())
     });
     cluster.node_mut(leader).kill();
     let first = first.join().unwrap();
+
     let confirmed: Value = serde_json::from_str(&first.out).unwrap_or_default();
     let confirmed = confirmed["items"].as_array().cloned().unwrap_or_default();
     assert!(confirmed.len() > 20, "{first:?}");
-    for one in &confirmed {
-        let path = format!("/api/v1/groups/{}", one["name"].as_str().unwrap());
-        assert!(cluster.node(asked).get(&path).is_some(), "{one} is lost");
+    for group in &confirmed {
+        let path = format!("/api/v1/groups/{}", group["name"].as_str().unwrap());
+        assert!(
+            cluster.node(follower).get(&path).is_some(),
+            "{group} is lost"
+        );
     }
+
     let second = apply();
     assert_eq!(second.code, Some(0), "{second:?}");
-    assert_eq!(count(cluster.node(asked)), Some(groups));
+    assert_eq!(count(cluster.node(follower)), Some(groups));
+
     cluster.node_mut(leader).start();
     for n in cluster.indices() {
         eventually(format!("node {n} has all of them"), || {

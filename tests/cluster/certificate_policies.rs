@@ -44,47 +44,54 @@ fn attached_policies_apply_on_every_node_and_to_open_connections() {
         has_certificates: true,
         ..ClusterOptions::default()
     });
-    let own = "umbel/devices/cam-1/test";
+    let own_topic = "umbel/devices/cam-1/test";
     let mut command = device_command(&cluster, "mosquitto_sub", 0, "cam-1");
-    let heard = BackgroundProcess::start(command.args(["-C", "2"]));
+    let subscriber = BackgroundProcess::start(command.args(["-C", "2"]));
     let before = eventually("cam-1 is connected", || epoch(&cluster, "cam-1"));
-    let tell = |text| {
-        let done = cluster
+
+    let publish = |text| {
+        let outcome = cluster
             .node(1)
-            .mosquitto_pub(&["-q", "1", "-t", own, "-m", text]);
-        assert_eq!(done.code, Some(0), "{done:?}");
+            .mosquitto_pub(&["-q", "1", "-t", own_topic, "-m", text]);
+        assert_eq!(outcome.code, Some(0), "{outcome:?}");
         eventually("the client's queue is empty", || {
             let client = cluster.node(0).get("/api/v1/clients/cam-1")?;
             (client["queued"] == 0 && client["inflight"] == 0).then_some(())
         });
     };
+
     eventually("cam-1 has subscribed", || {
         let client = cluster.node(0).get("/api/v1/clients/cam-1")?;
         (client["subscriptions"] == 1).then_some(())
     });
-    tell("before");
+    publish("before");
 
     let file = cluster.node(0).folder().join("reporters.yaml");
     std::fs::write(&file, REPORTERS).unwrap();
     ctl(&cluster, 1, &["apply", "-f", file.to_str().unwrap()]);
-    let known = change_attachment(&cluster, 1, "attach", "cam-1");
-    assert!(known.out.contains("reporters"), "{known:?}");
-    tell("hidden");
+    let attached = change_attachment(&cluster, 1, "attach", "cam-1");
+    assert!(attached.out.contains("reporters"), "{attached:?}");
+    publish("hidden");
+
     change_attachment(&cluster, 2, "attach", "cam-2");
     for node in cluster.indices() {
-        let may = |device, topic| may_publish(&cluster, node, device, topic);
-        assert!(may("cam-2", "reports/cam-2"), "node {node}");
-        assert!(!may("cam-2", "reports/cam-1"), "node {node}");
-        assert!(!may("cam-2", "umbel/devices/cam-2/test"), "node {node}");
+        let is_allowed = |device, topic| may_publish(&cluster, node, device, topic);
+        assert!(is_allowed("cam-2", "reports/cam-2"), "node {node}");
+        assert!(!is_allowed("cam-2", "reports/cam-1"), "node {node}");
         assert!(
-            may("cam-3", "umbel/devices/cam-3/test"),
+            !is_allowed("cam-2", "umbel/devices/cam-2/test"),
+            "node {node}"
+        );
+        assert!(
+            is_allowed("cam-3", "umbel/devices/cam-3/test"),
             "cam-3 has no attached policy"
         );
     }
+
     let server = cluster.node(0).server();
     let delete = ["ctl", "--server", &server, "delete", "policy", "reporters"];
-    let held = umbel(&delete);
-    assert!(held.error.contains("in use by certificate"), "{held:?}");
+    let in_use = umbel(&delete);
+    assert!(in_use.error.contains("in use by certificate"), "{in_use:?}");
 
     for device in ["cam-1", "cam-2"] {
         let file = cluster.issue_once(device).join(format!("{device}.pem"));
@@ -92,8 +99,9 @@ fn attached_policies_apply_on_every_node_and_to_open_connections() {
         ctl(&cluster, 0, &["certificate", "attach", file, "device"]);
         change_attachment(&cluster, 0, "detach", device);
     }
-    tell("after");
-    assert_eq!(heard.finish(), "before\nafter\n");
+    publish("after");
+    assert_eq!(subscriber.finish(), "before\nafter\n");
+
     let after = cluster.node(0).get("/api/v1/clients/cam-1");
     let after = after.and_then(|client| client["epoch"].as_u64());
     assert!(

@@ -17,43 +17,47 @@ fn skewed_nodes(node: &Member) -> Option<Vec<u64>> {
 
 /// Checks that messages with a ten-minute expiry arrive between all nodes, and that a recently
 /// disconnected session still exists.
-fn assert_no_early_expiry(cluster: &Cluster, odd: usize) {
-    let connected = |n: usize| {
+fn assert_no_early_expiry(cluster: &Cluster, skewed: usize) {
+    let connect = |n: usize| {
         cluster
             .node(n)
             .connect(Session::new(&format!("reader-{n}")))
     };
-    let mut readers: Vec<Session> = cluster.indices().map(connected).collect();
+    let mut readers: Vec<Session> = cluster.indices().map(connect).collect();
     for reader in &mut readers {
         assert_eq!(reader.subscribe("news", 1), 1);
     }
+
     let expiry = ["-D", "publish", "message-expiry-interval", "600"];
     let news = ["-V", "mqttv5", "-t", "news", "-q", "1", "-m"];
-    let mut told = Vec::new();
+    let mut payloads = Vec::new();
     for n in cluster.indices() {
-        told.push(format!("from {n}"));
-        let said = [&expiry[..], &news, &[&told[n]]].concat();
-        let published = cluster.node(n).mosquitto_pub(&said);
+        payloads.push(format!("from {n}"));
+        let arguments = [&expiry[..], &news, &[&payloads[n]]].concat();
+        let published = cluster.node(n).mosquitto_pub(&arguments);
         assert_eq!(published.code, Some(0), "{}", published.error);
     }
+
     for (n, reader) in readers.iter_mut().enumerate() {
         let next = |_| reader.message(Duration::from_secs(10));
-        let heard = cluster.indices().map_while(next).map(|news| news.payload);
-        let mut heard: Vec<String> = heard.collect();
-        heard.sort_unstable();
-        assert_eq!(heard, told, "messages received on node {n}");
+        let received = cluster.indices().map_while(next).map(|news| news.payload);
+        let mut received: Vec<String> = received.collect();
+        received.sort_unstable();
+        assert_eq!(received, payloads, "messages received on node {n}");
     }
-    let name = cluster.name_owned_by(cluster.others(odd)[0], "away");
-    let node = cluster.node(cluster.others(odd)[0]);
+
+    let name = cluster.name_owned_by(cluster.others(skewed)[0], "away");
+    let node = cluster.node(cluster.others(skewed)[0]);
     node.connect(Session::new(&name).durable(600)).disconnect();
     let (server, shard) = (node.server(), cluster.shard_of(&name).to_string());
-    let heir = cluster.id(odd).to_string();
+    let new_owner = cluster.id(skewed).to_string();
     eventually("the skewed node owns the session", || {
-        node.umbel(&["ctl", "--server", &server, "transfer", &shard, &heir]);
-        (cluster.owner_of(&name) == odd).then_some(())
+        node.umbel(&["ctl", "--server", &server, "transfer", &shard, &new_owner]);
+        (cluster.owner_of(&name) == skewed).then_some(())
     });
-    let back = node.connect(Session::new(&name).durable(600));
-    assert!(back.was_present, "the session is gone");
+
+    let resumed = node.connect(Session::new(&name).durable(600));
+    assert!(resumed.was_present, "the session is gone");
 }
 
 /// F21: expiry follows the majority of clocks, and the skew is reported to explain other wrong

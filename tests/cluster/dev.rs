@@ -25,7 +25,7 @@ impl Drop for Dev {
 
 fn start(folder: &Path) -> (Dev, Vec<Value>) {
     let ports = folder.join("ports.json");
-    let told = fs::File::create(folder.join("told")).unwrap();
+    let stdout = fs::File::create(folder.join("told")).unwrap();
     let child = Command::new(program("umbel"))
         .args([
             "dev",
@@ -41,16 +41,21 @@ fn start(folder: &Path) -> (Dev, Vec<Value>) {
         .arg(&ports)
         .env("UMBEL__CLUSTER__SHARDS", "6")
         .stdin(Stdio::null())
-        .stdout(told)
+        .stdout(stdout)
         .spawn()
         .unwrap();
     let mut dev = Dev(child);
+
     let nodes = eventually("the nodes report their ports", || {
-        let ended = dev.0.try_wait().unwrap();
-        assert!(ended.is_none(), "the command exited with {ended:?}");
+        let exit_status = dev.0.try_wait().unwrap();
+        assert!(
+            exit_status.is_none(),
+            "the command exited with {exit_status:?}"
+        );
         let ports: Value = serde_json::from_slice(&fs::read(&ports).ok()?).ok()?;
         ports["nodes"].as_array().cloned()
     });
+
     // An ephemeral port could be taken before its node starts, or while it is down.
     let ephemeral = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap();
     let lowest: u16 = ephemeral
@@ -59,8 +64,11 @@ fn start(folder: &Path) -> (Dev, Vec<Value>) {
         .unwrap()
         .parse()
         .unwrap();
-    let link = fs::read_to_string(folder.join("data/node-1/link-port")).unwrap();
-    assert!(link.parse::<u16>().unwrap() < lowest.max(20_000), "{link}");
+    let link_port = fs::read_to_string(folder.join("data/node-1/link-port")).unwrap();
+    assert!(
+        link_port.parse::<u16>().unwrap() < lowest.max(20_000),
+        "{link_port}"
+    );
     (dev, nodes)
 }
 
@@ -102,20 +110,23 @@ fn a_dev_cluster_survives_a_kill_and_leaves_no_processes() {
         let devices = get(&nodes[1], "/api/v1/devices?state=online")?;
         (devices["items"].as_array()?.len() == 3).then_some(())
     });
+
     kill_process(pid(&nodes[2]), Signal::KILL).unwrap();
     eventually("the other nodes keep serving", || is_served(&nodes[0], 2));
     eventually("its devices are back on the others", || {
         let devices = get(&nodes[0], "/api/v1/devices?state=online")?;
         (devices["items"].as_array()?.len() == 3).then_some(())
     });
-    let told = || fs::read_to_string(folder.path().join("told")).unwrap_or_default();
+
+    let output = || fs::read_to_string(folder.path().join("told")).unwrap_or_default();
     eventually("the command reports the failover", || {
-        told().contains("is served again").then_some(())
+        output().contains("is served again").then_some(())
     });
-    let has_warning = told().contains("unfit for benchmarks");
-    assert_eq!(has_warning, cfg!(debug_assertions), "{}", told());
-    let me = Pid::from_raw(i32::try_from(dev.0.id()).unwrap()).unwrap();
-    kill_process(me, Signal::TERM).unwrap();
+    let has_warning = output().contains("unfit for benchmarks");
+    assert_eq!(has_warning, cfg!(debug_assertions), "{}", output());
+
+    let dev_pid = Pid::from_raw(i32::try_from(dev.0.id()).unwrap()).unwrap();
+    kill_process(dev_pid, Signal::TERM).unwrap();
     assert!(dev.0.wait().unwrap().success());
     assert!(!nodes.iter().any(is_alive), "a node outlived the command");
 }

@@ -95,35 +95,40 @@ fn watch(node: &Member, token: &str, filter: &str) -> impl Iterator<Item = Value
 #[ignore = "slow"]
 fn the_map_traces_and_the_test_client_span_the_cluster_and_enforce_permissions() {
     let mut cluster = Cluster::start();
-    let one = cluster.node(0);
+    let node = cluster.node(0);
     admin_request(
-        one,
+        node,
         "PUT sites/hq",
         &json!({ "spec": { "gps": { "lat": 52.5, "lng": 13.4 } } }),
     );
-    let far = json!({ "site": "yard", "location": { "gps": { "lat": -33.9, "lng": 18.4 } } });
-    admin_request(one, "PUT devices/crane", &far);
-    admin_request(one, "PUT devices/lost", &json!({ "site": "yard" }));
-    let doors: Vec<_> = cluster
+    let crane = json!({ "site": "yard", "location": { "gps": { "lat": -33.9, "lng": 18.4 } } });
+    admin_request(node, "PUT devices/crane", &crane);
+    admin_request(node, "PUT devices/lost", &json!({ "site": "yard" }));
+
+    let devices: Vec<_> = cluster
         .indices()
         .map(|n| cluster.name_owned_by(n, "door"))
         .collect();
-    for door in &doors {
+    for device in &devices {
         admin_request(
-            one,
-            &format!("PUT devices/{door}"),
+            node,
+            &format!("PUT devices/{device}"),
             &json!({ "site": "hq" }),
         );
     }
-    let (operator, viewer) = (token(one, "operator", "site:hq"), token(one, "viewer", "*"));
-    the_map_has_all_owners(&cluster, &doors[0], &operator);
-    the_test_client_enforces_permissions(&cluster, &doors[0], &operator, &viewer);
-    a_trace_follows_its_device(&mut cluster, &doors[1], &operator, &viewer);
+
+    let (operator, viewer) = (
+        token(node, "operator", "site:hq"),
+        token(node, "viewer", "*"),
+    );
+    the_map_has_all_owners(&cluster, &devices[0], &operator);
+    the_test_client_enforces_permissions(&cluster, &devices[0], &operator, &viewer);
+    a_trace_follows_its_device(&mut cluster, &devices[1], &operator, &viewer);
 }
 
-fn the_map_has_all_owners(cluster: &Cluster, door: &str, operator: &str) {
+fn the_map_has_all_owners(cluster: &Cluster, device: &str, operator: &str) {
     let node = cluster.node(0);
-    let _door = cluster.node(1).connect(Session::new(door));
+    let _session = cluster.node(1).connect(Session::new(device));
     let (crane, hq) = (
         ([1, 0, 0, 0], "crane".to_owned()),
         ([2, 1, 0, 0], String::new()),
@@ -136,71 +141,81 @@ fn the_map_has_all_owners(cluster: &Cluster, door: &str, operator: &str) {
         clusters(&call_api(node, operator, "GET map", &Value::Null).body),
         (0, vec![hq])
     );
+
     let online = admin_request(
         node,
         "GET map?q=state:online&view=13,52,14,53&level=20",
         &Value::Null,
     );
-    assert_eq!(clusters(&online.body).1, [([0, 1, 0, 0], door.to_owned())]);
-    let lasso = node.get("/api/v1/devices/count?q=polygon:13,52,14,52,13.4,53");
-    assert_eq!(lasso.unwrap()["count"], 3);
+    assert_eq!(
+        clusters(&online.body).1,
+        [([0, 1, 0, 0], device.to_owned())]
+    );
+    let in_polygon = node.get("/api/v1/devices/count?q=polygon:13,52,14,52,13.4,53");
+    assert_eq!(in_polygon.unwrap()["count"], 3);
 }
 
 fn the_test_client_enforces_permissions(
     cluster: &Cluster,
-    door: &str,
+    device: &str,
     operator: &str,
     viewer: &str,
 ) {
-    let (one, other) = (cluster.node(0), cluster.node(2));
-    let own = format!("umbel/devices/{door}/note");
+    let (node, other) = (cluster.node(0), cluster.node(2));
+    let own_topic = format!("umbel/devices/{device}/note");
     let publish = |token: &str, topic: &str| {
         let message = json!({ "topic": topic, "payload": "héllo", "qos": 1, "retain": true });
-        call_api(one, token, "POST messages", &message).status
+        call_api(node, token, "POST messages", &message).status
     };
     let statuses = [
-        publish(operator, &own),
+        publish(operator, &own_topic),
         publish(operator, "umbel/devices/crane/note"),
-        publish(viewer, &own),
-        publish(&admin_token(one), "$aws/events/presence/connected/crane"),
-        publish(&admin_token(one), "umbel/devices/crane/note"),
+        publish(viewer, &own_topic),
+        publish(&admin_token(node), "$aws/events/presence/connected/crane"),
+        publish(&admin_token(node), "umbel/devices/crane/note"),
     ];
     assert_eq!(statuses, [204, 403, 403, 400, 204]);
+
     for (filter, status) in [
         ("%23", 403),
         ("umbel/devices/%2B/note", 403),
         ("$share/g/a", 400),
     ] {
         let refused = call_api(
-            one,
+            node,
             operator,
             &format!("GET messages?filter={filter}"),
             &Value::Null,
         );
         assert_eq!(refused.status, status, "{filter}");
     }
+
     assert_eq!(
-        call_api(one, operator, "GET retained", &Value::Null).status,
+        call_api(node, operator, "GET retained", &Value::Null).status,
         403
     );
-    let retained = admin_request(one, "GET retained", &Value::Null).json();
+    let retained = admin_request(node, "GET retained", &Value::Null).json();
     assert_eq!(retained["items"].as_array().unwrap().len(), 2, "{retained}");
 
-    let mut messages = watch(other, operator, &own);
-    let kept = messages.next().unwrap();
+    let mut messages = watch(other, operator, &own_topic);
+    let first_message = messages.next().unwrap();
     assert_eq!(
-        (&kept["payload"]["text"], &kept["retained"]),
+        (
+            &first_message["payload"]["text"],
+            &first_message["retained"]
+        ),
         (&json!("héllo"), &json!(true))
     );
     admin_request(
-        one,
+        node,
         "POST messages",
-        &json!({ "topic": own, "payload_base64": "/wA=" }),
+        &json!({ "topic": own_topic, "payload_base64": "/wA=" }),
     );
     assert_eq!(messages.next().unwrap()["payload"]["base64"], "/wA=");
+
     admin_request(
-        one,
-        &format!("PATCH devices/{door}"),
+        node,
+        &format!("PATCH devices/{device}"),
         &json!({ "site": "yard" }),
     );
     assert_eq!(messages.next(), None, "the device left the token's scope");
@@ -209,17 +224,17 @@ fn the_test_client_enforces_permissions(
     sleeper.subscribe("news", 1);
     sleeper.disconnect();
     eventually("a queue grows", || {
-        admin_request(one, "POST messages", &json!({ "topic": "news", "qos": 1 }));
-        (one.get("/api/v1/slow-consumers")?["items"][0]["client"] == "sleeper").then_some(())
+        admin_request(node, "POST messages", &json!({ "topic": "news", "qos": 1 }));
+        (node.get("/api/v1/slow-consumers")?["items"][0]["client"] == "sleeper").then_some(())
     });
     assert_eq!(
-        call_api(one, operator, "GET slow-consumers", &Value::Null).json()["items"],
+        call_api(node, operator, "GET slow-consumers", &Value::Null).json()["items"],
         json!([])
     );
 }
 
-fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str, viewer: &str) {
-    let path = format!("devices/{door}/trace");
+fn a_trace_follows_its_device(cluster: &mut Cluster, device: &str, operator: &str, viewer: &str) {
+    let path = format!("devices/{device}/trace");
     let start = |token| {
         call_api(
             cluster.node(0),
@@ -230,13 +245,15 @@ fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str,
         .status
     };
     assert_eq!([start(viewer), start(operator)], [403, 200]);
-    let mut session = cluster.node(1).connect(Session::new(door));
+
+    let mut session = cluster.node(1).connect(Session::new(device));
     session.subscribe("echo", 0);
     session.publish("echo", "ping");
     session.message(TEST_TIMEOUT).unwrap();
     session.publish("$aws/certificates/create-from-csr/json", "a secret");
     session.publish("$SYS/forged", "");
     session.reset();
+
     let trace = eventually("the disconnect is recorded", || {
         let trace = cluster.node(2).get(&format!("/api/v1/{path}"))?;
         (trace["items"].as_array()?.last()?["event"] == "disconnected").then_some(trace)
@@ -265,34 +282,36 @@ fn a_trace_follows_its_device(cluster: &mut Cluster, door: &str, operator: &str,
     cluster.node_mut(2).kill();
     cluster.node_mut(2).start();
     cluster.wait_until_stable();
-    let later = format!(
+    let next_page = format!(
         "/api/v1/{path}?cursor={}",
         trace["cursor"].as_str().unwrap()
     );
     eventually("all nodes record", || {
-        (cluster.node(0).get(&later)?["missing_nodes"] == json!([])).then_some(())
+        (cluster.node(0).get(&next_page)?["missing_nodes"] == json!([])).then_some(())
     });
-    let _session = cluster.node(2).connect(Session::new(door));
-    let later = cluster.node(0).get(&later).unwrap();
-    assert_eq!(later["items"][0]["node"], cluster.id(2), "{later}");
+
+    let _session = cluster.node(2).connect(Session::new(device));
+    let next_page = cluster.node(0).get(&next_page).unwrap();
+    assert_eq!(next_page["items"][0]["node"], cluster.id(2), "{next_page}");
     assert_eq!(
         admin_request(cluster.node(1), &format!("DELETE {path}"), &Value::Null).json()["running"],
         false
     );
 
-    ctl_shows_a_trace_and_concurrent_traces_are_limited(cluster.node(0), door);
+    ctl_shows_a_trace_and_concurrent_traces_are_limited(cluster.node(0), device);
 }
 
-fn ctl_shows_a_trace_and_concurrent_traces_are_limited(node: &Member, door: &str) {
-    let shown = node.umbel(&["ctl", "--server", &node.server(), "trace", door, "--read"]);
+fn ctl_shows_a_trace_and_concurrent_traces_are_limited(node: &Member, device: &str) {
+    let outcome = node.umbel(&["ctl", "--server", &node.server(), "trace", device, "--read"]);
     assert!(
-        shown
+        outcome
             .out
             .contains("deliver       echo  QoS 0, 4 bytes  ping"),
         "{}{}",
-        shown.out,
-        shown.error
+        outcome.out,
+        outcome.error
     );
+
     let starts = (0..17).map(|n| {
         call_api(
             node,

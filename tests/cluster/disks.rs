@@ -62,7 +62,7 @@ fn assert_not_stale(node: &Member, device: &str, version: u64) {
 
 /// Two nodes acknowledge writes. One is killed, and `spoil` damages the other's disk. The damaged
 /// node and the node that missed the writes are then a majority, but must not form a quorum.
-fn check_stale_majority(spoil: impl FnOnce(&Path, &Path)) {
+fn check_stale_majority(corrupt: impl FnOnce(&Path, &Path)) {
     let mut cluster = Cluster::start();
     let devices: Vec<String> = (0..12).map(|n| format!("camera-{n}")).collect();
     for device in &devices {
@@ -70,47 +70,52 @@ fn check_stale_majority(spoil: impl FnOnce(&Path, &Path)) {
             .node(0)
             .update_with_retry(device, &json!({ "n": 1 }));
     }
-    let (knows, ignorant, odd) = (0, 1, 2);
-    let old = cluster.node(odd).folder().join("old");
-    cluster.node_mut(odd).kill();
-    copy(&cluster.node(odd).folder().join("data"), &old);
-    cluster.node_mut(odd).start();
+
+    let (up_to_date, lagging, damaged) = (0, 1, 2);
+    let old_data = cluster.node(damaged).folder().join("old");
+    cluster.node_mut(damaged).kill();
+    copy(&cluster.node(damaged).folder().join("data"), &old_data);
+    cluster.node_mut(damaged).start();
     cluster.wait_until_stable();
-    cluster.node_mut(ignorant).kill();
-    let told: Vec<(String, u64)> = devices
+
+    cluster.node_mut(lagging).kill();
+    let acknowledged: Vec<(String, u64)> = devices
         .iter()
         .map(|device| {
             for n in 2..5 {
                 cluster
-                    .node(knows)
+                    .node(up_to_date)
                     .update_with_retry(device, &json!({ "n": n }));
             }
             let version = cluster
-                .node(odd)
+                .node(damaged)
                 .update_with_retry(device, &json!({ "n": 5 }));
             (device.clone(), version)
         })
         .collect();
-    cluster.node_mut(odd).kill();
-    spoil(&cluster.node(odd).folder().join("data"), &old);
-    cluster.node_mut(knows).kill();
-    cluster.node_mut(ignorant).start();
-    watch(&mut cluster, odd, &told);
+
+    cluster.node_mut(damaged).kill();
+    corrupt(&cluster.node(damaged).folder().join("data"), &old_data);
+    cluster.node_mut(up_to_date).kill();
+    cluster.node_mut(lagging).start();
+    watch(&mut cluster, damaged, &acknowledged);
+
     // The up-to-date node returns and forms a quorum with the lagging one.
-    cluster.node_mut(knows).start();
-    for (device, version) in &told {
+    cluster.node_mut(up_to_date).start();
+    for (device, version) in &acknowledged {
         eventually("acknowledged writes are present", || {
             let path = format!("/api/v1/devices/{device}/shadows/$classic");
-            let shadow = cluster.node(knows).get(&path)?;
+            let shadow = cluster.node(up_to_date).get(&path)?;
             (shadow["version"].as_u64()? >= *version).then_some(())
         });
     }
-    watch(&mut cluster, odd, &told);
-    for (device, version) in &told {
-        let now = cluster
-            .node(ignorant)
+    watch(&mut cluster, damaged, &acknowledged);
+
+    for (device, version) in &acknowledged {
+        let new_version = cluster
+            .node(lagging)
             .update_with_retry(device, &json!({ "n": 6 }));
-        assert!(now > *version);
+        assert!(new_version > *version);
     }
 }
 
@@ -144,7 +149,7 @@ fn f28_a_wiped_disk_with_an_old_identity_loses_no_acknowledged_write() {
 #[ignore = "slow"]
 fn f14_damaged_state_of_one_node_is_found_and_rebuilt() {
     let mut cluster = Cluster::start();
-    let told: Vec<(String, u64)> = (0..12)
+    let acknowledged: Vec<(String, u64)> = (0..12)
         .map(|n| format!("camera-{n}"))
         .map(|device| {
             let version = cluster
@@ -153,9 +158,10 @@ fn f14_damaged_state_of_one_node_is_found_and_rebuilt() {
             (device, version)
         })
         .collect();
+
     cluster.node_mut(2).kill();
     let mut files = vec![cluster.node(2).folder().join("data/state")];
-    let mut spoiled = 0;
+    let mut corrupted = 0;
     while let Some(path) = files.pop() {
         if path.is_dir() {
             files.extend(
@@ -165,23 +171,25 @@ fn f14_damaged_state_of_one_node_is_found_and_rebuilt() {
             );
         } else {
             let mut bytes = fs::read(&path).unwrap();
-            for at in (0..bytes.len()).step_by(509) {
-                bytes[at] ^= 0x10;
+            for offset in (0..bytes.len()).step_by(509) {
+                bytes[offset] ^= 0x10;
             }
             fs::write(path, bytes).unwrap();
-            spoiled += 1;
+            corrupted += 1;
         }
     }
-    assert!(spoiled > 0, "no file to corrupt");
+    assert!(corrupted > 0, "no file to corrupt");
+
     cluster.node_mut(2).start();
-    for (device, version) in &told {
+    for (device, version) in &acknowledged {
         for node in cluster.running() {
             assert_not_stale(node, device, *version);
         }
     }
+
     cluster.wait_until_stable();
     cluster.node_mut(0).kill();
-    for (device, version) in &told {
+    for (device, version) in &acknowledged {
         assert_eq!(cluster.node(2).shadow(device)["version"], *version);
     }
 }

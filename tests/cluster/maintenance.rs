@@ -55,6 +55,7 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
     cluster
         .node(0)
         .update_with_retry(&device, &json!({ "n": 0 }));
+
     let fourth = cluster.add();
     let id = cluster.id(fourth);
     eventually("the new node has replicas", || {
@@ -67,31 +68,34 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
         (node["copies"].as_u64()? > 0 && node["state"] == "up").then_some(())
     });
     cluster.wait_until_stable();
-    let gone = cluster.id(1);
+
+    let removed_id = cluster.id(1);
     let shared = Arc::new(cluster);
     let writer = Writer::start(&shared, 2, &device);
     let server = shared.node(0).server();
     let ctl = |arguments: &[&str]| {
-        let done = shared
+        let outcome = shared
             .node(0)
             .umbel(&[&["ctl", "--server", &server], arguments].concat());
         assert_eq!(
-            done.code,
+            outcome.code,
             Some(0),
             "{arguments:?}: {} {}",
-            done.out,
-            done.error
+            outcome.out,
+            outcome.error
         );
     };
-    ctl(&["drain", &gone.to_string(), "--wait"]);
+
+    ctl(&["drain", &removed_id.to_string(), "--wait"]);
     // The drained state is recorded shortly afterward.
     eventually("the node is removed", || {
-        let gone = gone.to_string();
-        let arguments = ["ctl", "--server", &server, "remove", &gone];
+        let removed_id = removed_id.to_string();
+        let arguments = ["ctl", "--server", &server, "remove", &removed_id];
         (shared.node(0).umbel(&arguments).code == Some(0)).then_some(())
     });
-    let told = writer.finish();
-    told.check(shared.node(fourth), &device);
+    let writes = writer.finish();
+    writes.check(shared.node(fourth), &device);
+
     let mut cluster = Arc::into_inner(shared).unwrap();
     assert_eq!(
         cluster.node_mut(1).wait_for_exit(),
@@ -99,19 +103,20 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
         "the node detects its removal"
     );
     let config = cluster.node(1).config();
-    let again = cluster.node(1).umbel(&["node", "--config", &config]);
+    let restart = cluster.node(1).umbel(&["node", "--config", &config]);
     assert_eq!(
-        again.code,
+        restart.code,
         Some(3),
         "also at its next start: {}",
-        again.error
+        restart.error
     );
-    let notices = again
+    let notices = restart
         .error
         .matches("was removed from the cluster and exits");
     assert_eq!(notices.count(), 1);
+
     cluster.wait_until_stable();
-    told.check(cluster.node(fourth), &device);
+    writes.check(cluster.node(fourth), &device);
     // The node ID is retired, and the node cannot rejoin with it.
     let nodes = cluster.node(0).get("/api/v1/cluster/nodes").unwrap();
     assert!(
@@ -119,7 +124,7 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
             .as_array()
             .unwrap()
             .iter()
-            .all(|node| node["id"] != gone),
+            .all(|node| node["id"] != removed_id),
         "{nodes}"
     );
 }

@@ -16,16 +16,18 @@ fn f1_a_killed_owner_loses_nothing_and_its_shards_serve_again() {
         .map(|n| cluster.name_owned_by(owner, &format!("camera{n}")))
         .collect();
     let others = cluster.others(owner);
+
     let writers: Vec<Writer> = devices
         .iter()
         .zip(others.iter().cycle())
-        .map(|(device, through)| Writer::start(&cluster, *through, device))
+        .map(|(device, gateway)| Writer::start(&cluster, *gateway, device))
         .collect();
     for device in &devices {
         eventually("some updates are acknowledged", || {
             (cluster.node(others[0]).shadow(device)["version"].as_u64()? > 5).then_some(())
         });
     }
+
     // The writers share the cluster, so kill the node with a signal, which needs no `&mut`.
     cluster.node(owner).send_sigkill();
     for device in &devices {
@@ -35,12 +37,14 @@ fn f1_a_killed_owner_loses_nothing_and_its_shards_serve_again() {
                 .then_some(())
         });
     }
+
     for (writer, device) in writers.into_iter().zip(&devices) {
-        let told = writer.finish();
+        let writes = writer.finish();
         for other in &others {
-            told.check(cluster.node(*other), device);
+            writes.check(cluster.node(*other), device);
         }
     }
+
     let cluster = Arc::get_mut(&mut cluster).unwrap();
     cluster.node_mut(owner).kill();
     for device in &devices {

@@ -20,35 +20,38 @@ fn cluster() -> Cluster {
 #[ignore = "system: needs root"]
 fn f9_the_minority_rejects_the_majority_serves_and_the_cluster_recovers() {
     let cluster = Arc::new(cluster());
-    let alone = 0;
-    let device = cluster.name_owned_by(alone, "camera");
-    let elsewhere = cluster.name_owned_by(1, "camera");
+    let isolated = 0;
+    let device = cluster.name_owned_by(isolated, "camera");
+    let remote_device = cluster.name_owned_by(1, "camera");
     cluster
-        .node(alone)
+        .node(isolated)
         .update_with_retry(&device, &json!({ "n": 0 }));
     let writer = Writer::start(&cluster, 1, &device);
-    cluster.isolate(alone);
-    for device in [&device, &elsewhere] {
+
+    cluster.isolate(isolated);
+    for device in [&device, &remote_device] {
         let path = format!("/api/v1/devices/{device}/shadows/$classic");
         eventually("the minority refuses to read", || {
-            let answer = cluster.node(alone).http("GET", &path, &[], b"").unwrap();
-            (answer.status == 503).then_some(())
+            let response = cluster.node(isolated).http("GET", &path, &[], b"").unwrap();
+            (response.status == 503).then_some(())
         });
     }
     let (status, body) = cluster
-        .node(alone)
+        .node(isolated)
         .update(&device, &json!({ "wrong": true }))
         .unwrap();
     assert_eq!(status, 503, "{body}");
-    let seen = cluster.node(2).shadow(&device)["version"].as_u64().unwrap();
+
+    let version = cluster.node(2).shadow(&device)["version"].as_u64().unwrap();
     eventually("the majority keeps serving", || {
-        (cluster.node(2).shadow(&device)["version"].as_u64()? > seen + 5).then_some(())
+        (cluster.node(2).shadow(&device)["version"].as_u64()? > version + 5).then_some(())
     });
+
     cluster.heal();
     cluster.wait_until_stable();
-    let told = writer.finish();
+    let writes = writer.finish();
     for node in cluster.running() {
-        told.check(node, &device);
+        writes.check(node, &device);
         assert_eq!(node.shadow(&device)["desired"]["wrong"], json!(null));
     }
 }
@@ -85,33 +88,36 @@ fn f9_a_full_partition_stops_all_nodes_until_it_heals() {
 #[ignore = "slow, system: needs root"]
 fn f10_a_one_way_partition_leaves_one_owner_that_serves() {
     let cluster = Arc::new(cluster());
-    for (deaf, mute) in [(true, false), (false, true)] {
-        let odd = 0;
-        let device = cluster.name_owned_by(odd, if deaf { "deaf" } else { "mute" });
+    for (blocks_inbound, blocks_outbound) in [(true, false), (false, true)] {
+        let partitioned = 0;
+        let device =
+            cluster.name_owned_by(partitioned, if blocks_inbound { "deaf" } else { "mute" });
         cluster
-            .node(odd)
+            .node(partitioned)
             .update_with_retry(&device, &json!({ "n": 0 }));
         let writer = Writer::start(&cluster, 1, &device);
-        for other in cluster.others(odd) {
-            if deaf {
-                cluster.block_one_way(odd, other);
+
+        for other in cluster.others(partitioned) {
+            if blocks_inbound {
+                cluster.block_one_way(partitioned, other);
             }
-            if mute {
-                cluster.block_one_way(other, odd);
+            if blocks_outbound {
+                cluster.block_one_way(other, partitioned);
             }
         }
         eventually("another node owns the shard", || {
-            (owner_seen_by(&cluster, 1, &device)? != cluster.id(odd)).then_some(())
+            (owner_seen_by(&cluster, 1, &device)? != cluster.id(partitioned)).then_some(())
         });
-        let seen = cluster.node(2).shadow(&device)["version"].as_u64().unwrap();
+        let version = cluster.node(2).shadow(&device)["version"].as_u64().unwrap();
         eventually("updates continue", || {
-            (cluster.node(2).shadow(&device)["version"].as_u64()? > seen + 3).then_some(())
+            (cluster.node(2).shadow(&device)["version"].as_u64()? > version + 3).then_some(())
         });
+
         cluster.heal();
         cluster.wait_until_stable();
-        let told = writer.finish();
+        let writes = writer.finish();
         for node in cluster.running() {
-            told.check(node, &device);
+            writes.check(node, &device);
         }
     }
 }

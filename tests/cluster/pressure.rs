@@ -94,19 +94,21 @@ fn f18_excess_clients_leave_file_descriptors_for_peers_log_and_api() {
     cluster.node_mut(crowded).limit_files(FILES);
     cluster.node_mut(crowded).start();
     cluster.wait_until_stable();
-    let door = cluster.node(crowded).listener_address("mqtt");
-    let mut neighbour = RawMqtt::connected(door, "neighbour", 600);
+
+    let address = cluster.node(crowded).listener_address("mqtt");
+    let mut neighbour = RawMqtt::connected(address, "neighbour", 600);
     let _crowd: Vec<RawMqtt> = (0..2 * FILES)
         .map(|n| {
-            let mut wire = RawMqtt::open(door);
-            wire.send(&connect_packet(5, &format!("crowd-{n}"), 600, 0x02));
-            wire
+            let mut client = RawMqtt::open(address);
+            client.send(&connect_packet(5, &format!("crowd-{n}"), 600, 0x02));
+            client
         })
         .collect();
     eventually("some are refused", || {
         let node = cluster.node(crowded);
         (node.metric("umbel_mqtt_refused_total", "connection_limit") > 0.0).then_some(())
     });
+
     // Restart a peer, which needs new sockets on both sides, and files for snapshots or logs.
     cluster.node_mut(0).terminate();
     let device = cluster.name_owned_by(crowded, "lamp");
@@ -116,6 +118,7 @@ fn f18_excess_clients_leave_file_descriptors_for_peers_log_and_api() {
     cluster.node_mut(0).start();
     cluster.wait_until_stable();
     assert_eq!(cluster.node(0).shadow(&device)["version"], version);
+
     neighbour.send(&[0xc0, 0]);
     assert_eq!(neighbour.packet().unwrap(), [0xd0, 0]);
     let node = cluster.node(crowded);

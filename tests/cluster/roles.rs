@@ -83,8 +83,8 @@ impl CliUser {
     }
 
     /// Logs in to a node and makes it the current context.
-    fn log_in(&self, door: ApiAddresses) {
-        let url = format!("https://localhost:{}", door.far.port());
+    fn log_in(&self, api: ApiAddresses) {
+        let url = format!("https://localhost:{}", api.far.port());
         let ca = self.ca.display().to_string();
         let password = format!("correct-horse-{}\n", self.name);
         let login = ["login", &url, "--user", self.name, "--ca", &ca];
@@ -118,9 +118,9 @@ fn expect_success(outcome: Outcome) -> String {
 }
 
 /// Asserts that a command failed with this message.
-fn refused(outcome: &Outcome, why: &str) {
+fn refused(outcome: &Outcome, expected: &str) {
     assert_ne!(outcome.code, Some(0), "{outcome:?}");
-    assert!(outcome.error.contains(why), "{outcome:?}");
+    assert!(outcome.error.contains(expected), "{outcome:?}");
 }
 
 struct Team {
@@ -135,17 +135,19 @@ struct Team {
 
 impl Team {
     /// Creates the first administrator locally, who then defines the other users and resources.
-    fn set_up(door: ApiAddresses, folder: &Path, ca: &Path) -> Self {
-        let person = |name| CliUser {
+    fn set_up(api: ApiAddresses, folder: &Path, ca: &Path) -> Self {
+        let user = |name| CliUser {
             name,
             contexts: folder.join(format!("{name}.toml")),
             ca: ca.to_owned(),
         };
-        let admin = person("ada");
-        let near = format!("http://{}", door.near);
-        let add = ["--server", &near, "add", "ada", "--role", "admin"];
+
+        let admin = user("ada");
+        let local_url = format!("http://{}", api.near);
+        let add = ["--server", &local_url, "add", "ada", "--role", "admin"];
         expect_success(admin.umbel("user", &add, "correct-horse-ada\n"));
-        admin.log_in(door);
+        admin.log_in(api);
+
         let fleet = folder.join("fleet");
         fs::create_dir(&fleet).unwrap();
         fs::write(fleet.join("sites.yaml"), SITES).unwrap();
@@ -153,53 +155,56 @@ impl Team {
         let apply = ["apply", "-f", fleet.to_str().unwrap()];
         let applied = expect_success(admin.ctl(&apply));
         assert_eq!(applied.matches(" created\n").count(), 5, "{applied}");
-        let again = expect_success(admin.ctl(&apply));
-        assert_eq!(again, applied.replace("created", "unchanged"));
+        let reapplied = expect_success(admin.ctl(&apply));
+        assert_eq!(reapplied, applied.replace("created", "unchanged"));
+
         let create = ["create", "watch", "--user", "olga"];
         let token = expect_success(admin.umbel("token", &create, ""));
         for (device, site) in [("lamp", "hq"), ("press", "plant")] {
-            door.put(
+            api.put(
                 &format!("/api/v1/devices/{device}"),
                 &json!({ "site": site }),
             );
         }
+
         Self {
             admin,
-            operator: person("olga"),
-            viewer: person("victor"),
+            operator: user("olga"),
+            viewer: user("victor"),
             token: token.trim().to_owned(),
             changes: 0,
         }
     }
 
     /// Checks that a newly started node accepts the token and the login.
-    fn check_credentials(&self, door: ApiAddresses) {
+    fn check_credentials(&self, api: ApiAddresses) {
         let bearer = format!("Bearer {}", self.token);
         let headers = [("authorization", bearer.as_str())];
-        let answer = request(door.near, "GET", "/api/v1/me", &headers, b"").unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        self.operator.log_in(door);
+        let response = request(api.near, "GET", "/api/v1/me", &headers, b"").unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+        self.operator.log_in(api);
     }
 
     /// Checks that a token created on one node is immediately valid on the others.
-    fn check_new_tokens(&self, doors: &[ApiAddresses]) {
+    fn check_new_tokens(&self, apis: &[ApiAddresses]) {
         for name in ["a", "b", "c", "d", "e"] {
             let create = ["create", name, "--user", "olga"];
             let token = expect_success(self.admin.umbel("token", &create, ""));
             let bearer = format!("Bearer {}", token.trim());
-            for door in doors {
+            for api in apis {
                 let headers = [("authorization", bearer.as_str())];
-                let answer = request(door.near, "GET", "/api/v1/me", &headers, b"").unwrap();
-                assert_eq!(answer.status, 200, "{}", answer.text());
+                let response = request(api.near, "GET", "/api/v1/me", &headers, b"").unwrap();
+                assert_eq!(response.status, 200, "{}", response.text());
             }
         }
     }
 
     /// Logs all users in to this node and checks their permissions.
-    fn check_permissions(&mut self, door: ApiAddresses) {
-        for person in [&self.admin, &self.operator, &self.viewer] {
-            person.log_in(door);
+    fn check_permissions(&mut self, api: ApiAddresses) {
+        for user in [&self.admin, &self.operator, &self.viewer] {
+            user.log_in(api);
         }
+
         assert_eq!(self.viewer.list_names(&["devices"]), ["lamp", "press"]);
         assert_eq!(self.viewer.list_names(&["get", "sites"]), ["hq", "plant"]);
         for change in [
@@ -212,16 +217,17 @@ impl Team {
         }
         refused(&self.viewer.ctl(&["get", "users"]), "(403)");
         refused(&self.viewer.ctl(&["audit"]), "(403)");
-        self.check_operator_scope(door);
+        self.check_operator_scope(api);
     }
 
     /// Checks that the operator sees and changes only one site.
-    fn check_operator_scope(&mut self, door: ApiAddresses) {
+    fn check_operator_scope(&mut self, api: ApiAddresses) {
         let olga = &self.operator;
         assert_eq!(olga.list_names(&["devices"]), ["lamp"]);
         let sites = olga.ctl_json(&["get", "sites"]);
         assert_eq!(sites["items"].as_array().unwrap().len(), 1, "{sites}");
         assert_eq!(sites["items"][0]["device_count"], 1, "{sites}");
+
         for hidden in [
             &["device", "press"][..],
             &["shadow", "set", "press", "--desired", "{}"],
@@ -232,13 +238,14 @@ impl Team {
             refused(&hidden, "(404)");
             assert_eq!(hidden.code, Some(3), "{hidden:?}");
         }
+
         let bearer = format!("Bearer {}", self.token);
-        let mut events = Events::open(door.near, &[("authorization", &bearer)]);
+        let mut events = Events::open(api.near, &[("authorization", &bearer)]);
         for _ in 0..2 {
             self.changes += 1;
             let desired = json!({ "n": self.changes }).to_string();
-            for (who, device) in [(&self.admin, "press"), (&self.operator, "lamp")] {
-                expect_success(who.ctl(&["shadow", "set", device, "--desired", &desired]));
+            for (user, device) in [(&self.admin, "press"), (&self.operator, "lamp")] {
+                expect_success(user.ctl(&["shadow", "set", device, "--desired", &desired]));
             }
             let (_, event) = events.next_for_device("");
             assert!(event.contains("\"lamp\""), "{event}");
@@ -251,30 +258,32 @@ impl Team {
         if log.get("missing_shards").is_some() {
             return None;
         }
+
         let entries = log["items"].as_array()?.iter().rev();
         // Ignore logins and logouts.
         let entries = entries.filter(|entry| entry["kind"] != "session");
-        let told = |entry: &Value| {
-            let part = |name: &str| entry[name].as_str().unwrap_or("-").to_owned();
-            let [by, verb, kind, name] = ["by", "verb", "kind", "name"].map(part);
-            format!("{by} {verb} {kind} {name} {}", entry["status"])
+        let summarize = |entry: &Value| {
+            let field = |name: &str| entry[name].as_str().unwrap_or("-").to_owned();
+            let [actor, verb, kind, name] = ["by", "verb", "kind", "name"].map(field);
+            format!("{actor} {verb} {kind} {name} {}", entry["status"])
         };
-        Some(entries.map(told).collect())
+        Some(entries.map(summarize).collect())
     }
 
     fn check_audit_log(&self) {
-        let count = |story: &[String], line: &str| {
-            let same = story.iter().filter(|told| *told == line);
-            same.count() as u64
+        let count = |log: &[String], line: &str| {
+            let matching = log.iter().filter(|entry| *entry == line);
+            matching.count() as u64
         };
         // While a shard has no owner, its entries are delayed, so poll.
-        let story = eventually("the audit log has all changes of the lamp", || {
-            let story = self.audit_log()?;
-            let changes = count(&story, "olga change shadow $classic 200");
-            (changes == self.changes).then_some(story)
+        let log = eventually("the audit log has all changes of the lamp", || {
+            let log = self.audit_log()?;
+            let changes = count(&log, "olga change shadow $classic 200");
+            (changes == self.changes).then_some(log)
         });
-        let count = |line: &str| count(&story, line);
-        for made in [
+
+        let count = |line: &str| count(&log, line);
+        for creation in [
             "local create user ada 201",
             "ada create site hq 201",
             "ada create user olga 201",
@@ -282,25 +291,28 @@ impl Team {
             "ada create token watch 201",
             "local create device lamp 201",
         ] {
-            assert_eq!(count(made), 1, "{made}: {story:#?}");
+            assert_eq!(count(creation), 1, "{creation}: {log:#?}");
         }
         assert_eq!(count("ada change shadow $classic 200"), self.changes);
+
         // The CLI presents the local admin token on its first attempt, so no 403 is logged.
-        let refused = |told: &&String| told.starts_with("local ") && told.ends_with(" 403");
-        assert_eq!(story.iter().find(refused), None, "{story:#?}");
-        let tried = story
+        let is_local_denial =
+            |entry: &&String| entry.starts_with("local ") && entry.ends_with(" 403");
+        assert_eq!(log.iter().find(is_local_denial), None, "{log:#?}");
+        let has_viewer_denial = log
             .iter()
-            .any(|told| told.starts_with("victor ") && told.ends_with(" 403"));
-        assert!(tried, "{story:#?}");
-        let did = |told: &&String| told.starts_with("victor ") && told.ends_with(" 200");
-        assert_eq!(story.iter().find(did), None, "{story:#?}");
+            .any(|entry| entry.starts_with("victor ") && entry.ends_with(" 403"));
+        assert!(has_viewer_denial, "{log:#?}");
+        let is_viewer_change =
+            |entry: &&String| entry.starts_with("victor ") && entry.ends_with(" 200");
+        assert_eq!(log.iter().find(is_viewer_change), None, "{log:#?}");
     }
 
     /// Checks that a token works until it expires.
-    fn check_token_expiry(&self, door: ApiAddresses) {
+    fn check_token_expiry(&self, api: ApiAddresses) {
         let create = ["create", "nightly", "--user", "olga", "--expires", "8s"];
         let token = expect_success(self.admin.umbel("token", &create, ""));
-        let url = format!("https://localhost:{}", door.far.port());
+        let url = format!("https://localhost:{}", api.far.port());
         let ca = self.admin.ca.display().to_string();
         let list = [
             "--url",
@@ -311,19 +323,20 @@ impl Team {
             token.trim(),
             "devices",
         ];
+
         expect_success(self.admin.ctl(&list));
-        let ended = eventually("the token expires", || {
-            let asked = self.admin.ctl(&list);
-            (asked.code != Some(0)).then_some(asked)
+        let expired = eventually("the token expires", || {
+            let outcome = self.admin.ctl(&list);
+            (outcome.code != Some(0)).then_some(outcome)
         });
-        refused(&ended, "it expired at 20");
+        refused(&expired, "it expired at 20");
     }
 
     /// Checks that disabling a user takes effect immediately on every node.
-    fn check_disabled_user(&self, doors: &[ApiAddresses]) {
+    fn check_disabled_user(&self, apis: &[ApiAddresses]) {
         let bearer = format!("Bearer {}", self.token);
-        let open = |door: &ApiAddresses| Events::open(door.near, &[("authorization", &bearer)]);
-        let streams: Vec<_> = doors.iter().map(open).collect();
+        let open = |api: &ApiAddresses| Events::open(api.near, &[("authorization", &bearer)]);
+        let streams: Vec<_> = apis.iter().map(open).collect();
         expect_success(self.admin.umbel("user", &["disable", "olga"], ""));
         for stream in streams {
             stream.read_remaining();
@@ -338,15 +351,16 @@ fn users_on_one_node_have_their_own_permissions() {
     let node = ConfiguredNode::start(&toml, |folder| {
         TestCa::create(folder);
     });
-    let door = ApiAddresses {
+    let api = ApiAddresses {
         near: node.listener_address("http"),
         far: node.listener_address("api"),
     };
-    let mut team = Team::set_up(door, node.folder(), &node.folder().join("ca/ca.pem"));
-    team.check_permissions(door);
-    team.check_token_expiry(door);
+
+    let mut team = Team::set_up(api, node.folder(), &node.folder().join("ca/ca.pem"));
+    team.check_permissions(api);
+    team.check_token_expiry(api);
     team.check_audit_log();
-    team.check_disabled_user(&[door]);
+    team.check_disabled_user(&[api]);
 }
 
 #[test]
@@ -359,26 +373,29 @@ fn permissions_survive_the_failure_of_one_of_three_nodes() {
         ..ClusterOptions::default()
     });
     let ca = cluster.issue("lamp").join("ca.pem");
-    let doors = |cluster: &Cluster| -> Vec<ApiAddresses> {
+    let apis = |cluster: &Cluster| -> Vec<ApiAddresses> {
         cluster.running().map(ApiAddresses::for_node).collect()
     };
-    let first = doors(&cluster)[0];
+    let first = apis(&cluster)[0];
     let folder = cluster.node(0).folder().to_owned();
     let mut team = Team::set_up(first, &folder, &ca);
+
     let third = cluster.add();
     team.check_credentials(ApiAddresses::for_node(cluster.node(third)));
     cluster.wait_until_stable();
-    team.check_new_tokens(&doors(&cluster));
+    team.check_new_tokens(&apis(&cluster));
+
     let owner = cluster.owner_of("lamp");
     team.check_permissions(ApiAddresses::for_node(cluster.node(owner)));
     cluster.node_mut(owner).kill();
-    let left = doors(&cluster);
-    for door in &left {
-        team.check_permissions(*door);
+    let survivors = apis(&cluster);
+    for api in &survivors {
+        team.check_permissions(*api);
     }
+
     cluster.node_mut(owner).start();
     cluster.wait_until_stable();
     team.check_permissions(ApiAddresses::for_node(cluster.node(owner)));
     team.check_audit_log();
-    team.check_disabled_user(&doors(&cluster));
+    team.check_disabled_user(&apis(&cluster));
 }

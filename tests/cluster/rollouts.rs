@@ -196,6 +196,7 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
     fleet.connect(0..percent(100));
     fleet.apply(CAMERAS);
     fleet.all_run("v1.0", percent(100));
+
     let stages = "
   rate: unlimited
   stages:
@@ -207,15 +208,16 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
         "{configuration: {name: cameras, version: v1.1}}",
         stages,
     ));
-    let stopped = fleet.ctl(&["rollout", "status", "faster", "--wait"], 3).out;
-    assert!(stopped.contains("the gate of stage 3: "), "{stopped}");
-    assert!(stopped.contains("the sensor is too slow"), "{stopped}");
-    let told = eventually("two stages have received the version", || {
-        let mut told = fleet.did("v1.1");
-        told.dedup();
-        (told.len() == percent(40)).then_some(told)
+    let status = fleet.ctl(&["rollout", "status", "faster", "--wait"], 3).out;
+    assert!(status.contains("the gate of stage 3: "), "{status}");
+    assert!(status.contains("the sensor is too slow"), "{status}");
+
+    let updated = eventually("two stages have received the version", || {
+        let mut updated = fleet.did("v1.1");
+        updated.dedup();
+        (updated.len() == percent(40)).then_some(updated)
     });
-    let failed = faulty(&told);
+    let failed = faulty(&updated);
     fleet.wait_for_state(
         "faster",
         "paused",
@@ -226,16 +228,17 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
         ],
     );
     fleet.all_run("v1.1", percent(40) - failed);
-    let listed = fleet
+
+    let failures = fleet
         .ctl(
             &["rollout", "executions", "faster", "--status", "failed"],
             0,
         )
         .out;
     assert_eq!(
-        listed.matches("the sensor is too slow").count(),
+        failures.matches("the sensor is too slow").count(),
         failed,
-        "{listed}"
+        "{failures}"
     );
 
     fleet.ctl(
@@ -252,11 +255,12 @@ fn a_configuration_that_fails_on_a_twentieth_stops_at_its_gate_and_is_rolled_bac
         fleet.did("v1.1").len() < percent(40) + 3 * failed,
         "a device that failed is asked again and again"
     );
-    assert!(fleet.did("v1.1").iter().all(|n| told.contains(n)));
-    let all = fleet
+    assert!(fleet.did("v1.1").iter().all(|n| updated.contains(n)));
+
+    let executions = fleet
         .ctl(&["rollout", "executions", "faster", "--all"], 0)
         .out;
-    assert_eq!(all.matches("cam-").count(), percent(100));
+    assert_eq!(executions.matches("cam-").count(), percent(100));
 }
 
 #[test]
@@ -320,6 +324,7 @@ fn rollouts_continue_with_exact_counts_after_their_driver_is_killed() {
     let mut keys = (0..1000).map(|n| format!("key-{n}"));
     let driver = cluster.owner_of(&keys.find(|key| cluster.shard_of(key) == 0).unwrap());
     let survivor = cluster.node(cluster.others(driver)[0]);
+
     let fleet = Fleet::new(
         survivor.listener_address("http"),
         survivor.listener_address("mqtt"),
@@ -327,10 +332,11 @@ fn rollouts_continue_with_exact_counts_after_their_driver_is_killed() {
     fleet.connect(0..120);
     fleet.apply(CAMERAS);
     fleet.all_run("v1.0", 120);
+
     let stages = "
   rate: {per_minute: 1200}
   stages: [{size: 100}, {size: 100%, gate: {max_failed: 10%, approval: true}}]";
-    let all = [
+    let rollouts = [
         ("update", "{job: {document: {url: x}}}", "update"),
         ("reboot", "{command: {name: reboot}}", "reboot"),
         (
@@ -340,23 +346,29 @@ fn rollouts_continue_with_exact_counts_after_their_driver_is_killed() {
         ),
     ];
     fleet.apply(
-        &all.map(|(name, action, _)| rollout(name, action, stages))
+        &rollouts
+            .map(|(name, action, _)| rollout(name, action, stages))
             .join("---\n"),
     );
+
     eventually("some have rebooted", || {
         (fleet.did("reboot").len() >= 30).then_some(())
     });
     let confirmed = fleet.get("rollouts/reboot/executions?status=succeeded");
     cluster.node_mut(driver).kill();
 
-    for (name, _, what) in all {
+    for (name, _, action_label) in rollouts {
         for (state, released) in [("paused", 100), ("done", 120)] {
-            let told = eventually(format!("{name} reaches {released} devices"), || {
-                let mut told = fleet.did(what);
-                told.dedup();
-                (told.len() == released).then_some(told)
+            let reached = eventually(format!("{name} reaches {released} devices"), || {
+                let mut reached = fleet.did(action_label);
+                reached.dedup();
+                (reached.len() == released).then_some(reached)
             });
-            let failed = if name == "update" { 0 } else { faulty(&told) };
+            let failed = if name == "update" {
+                0
+            } else {
+                faulty(&reached)
+            };
             fleet.wait_for_state(
                 name,
                 state,
@@ -372,11 +384,12 @@ fn rollouts_continue_with_exact_counts_after_their_driver_is_killed() {
             );
         }
     }
+
     let rebooted = fleet.did("reboot");
     for execution in confirmed["items"].as_array().unwrap() {
-        let times = rebooted
+        let reboots = rebooted
             .iter()
             .filter(|n| execution["device"] == format!("cam-{n}"));
-        assert_eq!(times.count(), 1, "{execution}");
+        assert_eq!(reboots.count(), 1, "{execution}");
     }
 }

@@ -25,42 +25,45 @@ fn elections(cluster: &Cluster) -> f64 {
 #[ignore = "slow, system: needs root and strace"]
 fn f17_a_slow_disk_transfers_its_shards_until_it_recovers() {
     let cluster = Arc::new(Cluster::start());
-    let (slow, well) = (0, 1);
+    let (slow, healthy) = (0, 1);
     let id = cluster.id(slow);
     let device = cluster.name_owned_by(slow, "slow");
-    let other = cluster.name_owned_by(well, "well");
+    let other = cluster.name_owned_by(healthy, "well");
+
     let before = elections(&cluster);
-    let held_up = cluster.node(slow).slow_disk(Duration::from_millis(300));
+    let slow_disk = cluster.node(slow).slow_disk(Duration::from_millis(300));
     let writers = [
-        Writer::start(&cluster, well, &device),
-        Writer::start(&cluster, well, &other),
+        Writer::start(&cluster, healthy, &device),
+        Writer::start(&cluster, healthy, &other),
     ];
     eventually("the node owns nothing", || {
-        (owns(&cluster, well, id)? == 0).then_some(())
+        (owns(&cluster, healthy, id)? == 0).then_some(())
     });
+
     let nodes =
         cluster
-            .node(well)
-            .umbel(&["ctl", "--server", &cluster.node(well).server(), "nodes"]);
+            .node(healthy)
+            .umbel(&["ctl", "--server", &cluster.node(healthy).server(), "nodes"]);
     assert!(nodes.out.contains("its disk is slow"), "{}", nodes.out);
     assert!(cluster.node(slow).metric(SLOW, "") > 0.0);
-    assert!(cluster.node(well).metric(SLOW, "") < 1.0);
-    // Shards are transferred, with at most one election per failed transfer.
-    let shards = u32::try_from(cluster.shards(well).unwrap().len()).unwrap();
-    let more = elections(&cluster) - before;
-    assert!(
-        more <= f64::from(shards),
-        "{more} elections for {shards} shards"
-    );
-    let lines = cluster.node(slow).log();
-    assert_eq!(lines.matches("disk is slow").count(), 1, "logged once");
+    assert!(cluster.node(healthy).metric(SLOW, "") < 1.0);
 
-    drop(held_up);
+    // Shards are transferred, with at most one election per failed transfer.
+    let shards = u32::try_from(cluster.shards(healthy).unwrap().len()).unwrap();
+    let new_elections = elections(&cluster) - before;
+    assert!(
+        new_elections <= f64::from(shards),
+        "{new_elections} elections for {shards} shards"
+    );
+    let log = cluster.node(slow).log();
+    assert_eq!(log.matches("disk is slow").count(), 1, "logged once");
+
+    drop(slow_disk);
     cluster.wait_until_stable();
     assert!(cluster.node(slow).metric(SLOW, "") < 1.0);
     for (writer, device) in writers.into_iter().zip([&device, &other]) {
-        let told = writer.finish();
-        told.check(cluster.node(well), device);
+        let writes = writer.finish();
+        writes.check(cluster.node(healthy), device);
     }
 }
 
@@ -69,39 +72,43 @@ fn f17_a_slow_disk_transfers_its_shards_until_it_recovers() {
 #[ignore = "system: needs root and strace"]
 fn f17_a_hanging_disk_loses_its_shards_once_and_does_not_campaign() {
     let cluster = Arc::new(Cluster::start());
-    let (hanging, well) = (2, 0);
+    let (hanging, healthy) = (2, 0);
     let id = cluster.id(hanging);
     let device = cluster.name_owned_by(hanging, "hangs");
+
     let before = elections(&cluster);
-    let _held_up = cluster.node(hanging).slow_disk(Duration::from_secs(10));
-    let writer = Writer::start(&cluster, well, &device);
+    let _slow_disk = cluster.node(hanging).slow_disk(Duration::from_secs(10));
+    let writer = Writer::start(&cluster, healthy, &device);
     eventually("the node owns nothing", || {
-        (owns(&cluster, well, id)? == 0).then_some(())
+        (owns(&cluster, healthy, id)? == 0).then_some(())
     });
-    let version = cluster.node(well).shadow(&device)["version"]
+
+    let version = cluster.node(healthy).shadow(&device)["version"]
         .as_u64()
         .unwrap();
     eventually("others serve its shards", || {
-        let now = cluster.node(well).shadow(&device)["version"].as_u64()?;
-        (now > version + 20).then_some(())
+        let current = cluster.node(healthy).shadow(&device)["version"].as_u64()?;
+        (current > version + 20).then_some(())
     });
-    let told = writer.finish();
-    told.check(cluster.node(well), &device);
+    let writes = writer.finish();
+    writes.check(cluster.node(healthy), &device);
     assert_eq!(
-        owns(&cluster, well, id),
+        owns(&cluster, healthy, id),
         Some(0),
         "the node took its shards back"
     );
-    let shards = u32::try_from(cluster.shards(well).unwrap().len()).unwrap();
-    let more = elections(&cluster) - before;
+
+    let shards = u32::try_from(cluster.shards(healthy).unwrap().len()).unwrap();
+    let new_elections = elections(&cluster) - before;
     assert!(
-        more <= 2.0 * f64::from(shards),
-        "{more} elections for {shards} shards"
+        new_elections <= 2.0 * f64::from(shards),
+        "{new_elections} elections for {shards} shards"
     );
-    let links = cluster.node(well).get("/api/v1/cluster/nodes").unwrap();
-    let nodes = links["items"].as_array().unwrap();
+
+    let node_list = cluster.node(healthy).get("/api/v1/cluster/nodes").unwrap();
+    let nodes = node_list["items"].as_array().unwrap();
     assert!(
         nodes.iter().all(|node| node["state"] != "unreachable"),
-        "{links}"
+        "{node_list}"
     );
 }

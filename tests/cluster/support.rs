@@ -35,19 +35,20 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn start(cluster: &Arc<Cluster>, through: usize, device: &str) -> Self {
+    pub(crate) fn start(cluster: &Arc<Cluster>, gateway: usize, device: &str) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let (cluster, device, stopped) =
             (Arc::clone(cluster), device.to_owned(), Arc::clone(&stop));
         let thread = thread::spawn(move || {
-            let mut told = WriteLog::default();
+            let mut writes = WriteLog::default();
             let mut number = 0;
             while !stopped.load(Ordering::Relaxed) {
                 number += 1;
-                write_once(cluster.node(through), &device, number, &mut told);
+                write_once(cluster.node(gateway), &device, number, &mut writes);
             }
-            told
+            writes
         });
+
         Self { stop, thread }
     }
 
@@ -59,24 +60,24 @@ impl Writer {
 }
 
 /// Retries one update until it is acknowledged.
-fn write_once(node: &Member, device: &str, number: u64, told: &mut WriteLog) {
-    let began = Instant::now();
+fn write_once(node: &Member, device: &str, number: u64, writes: &mut WriteLog) {
+    let started_at = Instant::now();
     loop {
         assert!(
-            began.elapsed() < TEST_TIMEOUT,
+            started_at.elapsed() < TEST_TIMEOUT,
             "{device}: no update is accepted any more"
         );
         match node.update(device, &json!({ "n": number })) {
             Ok((200, body)) => {
-                told.versions.push(body["version"].as_u64().unwrap());
-                told.number = number;
+                writes.versions.push(body["version"].as_u64().unwrap());
+                writes.number = number;
                 return;
             },
             Ok((status, body)) => {
                 assert!(status == 429 || status >= 500, "{status} {body}");
-                told.refused += 1;
+                writes.refused += 1;
             },
-            Err(_) => told.unknown += 1,
+            Err(_) => writes.unknown += 1,
         }
     }
 }
@@ -92,13 +93,14 @@ impl WriteLog {
             "{device}: versions do not rise: {:?}",
             self.versions
         );
+
         // Exclude writes from before this writer started.
         let before = self.versions.first().map_or(0, |first| first - 1);
         let version = shadow["version"].as_u64().unwrap() - before;
-        let told = self.versions.len() as u64;
+        let acknowledged = self.versions.len() as u64;
         assert!(
-            version >= told && version <= told + self.unknown + self.refused,
-            "{device}: version {version} after {told} acknowledged updates, {} unknown",
+            version >= acknowledged && version <= acknowledged + self.unknown + self.refused,
+            "{device}: version {version} after {acknowledged} acknowledged updates, {} unknown",
             self.unknown
         );
     }

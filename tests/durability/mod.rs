@@ -122,20 +122,23 @@ fn sigterm_drains_the_node_and_exits_cleanly() {
 #[test]
 fn devices_that_are_back_after_a_planned_restart_of_their_only_node_have_no_will() {
     let mut node = Node::start();
-    let connected = |node: &Node, mut session: Session| {
+    let connect = |node: &Node, mut session: Session| {
         assert_eq!(session.try_open(node.at.mqtt), Some(0));
         session
     };
     let watcher = || Session::new("watcher").durable(600);
     let device = || Session::new("lamp").with_will("wills/lamp", "gone");
-    let mut before = connected(&node, watcher());
+
+    let mut before = connect(&node, watcher());
     assert_eq!(before.subscribe("wills/#", 1), 1);
-    let _lamp = connected(&node, device());
+    let _lamp = connect(&node, device());
+
     assert_eq!(node.terminate(), Some(0));
     node.restart();
-    let _lamp = connected(&node, device());
+    let _lamp = connect(&node, device());
     eventually("the lamp is online", || presence(&node, "lamp", "online"));
-    let mut after = connected(&node, watcher());
-    let told = after.message(Duration::from_secs(2));
-    assert!(told.is_none(), "{told:?}");
+
+    let mut after = connect(&node, watcher());
+    let will = after.message(Duration::from_secs(2));
+    assert!(will.is_none(), "{will:?}");
 }

@@ -27,13 +27,13 @@ impl ClickHouseServer {
 
     fn with(options: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let home = folder.path().to_str().unwrap();
-        let password_file = format!("{home}/password");
+        let dir = folder.path().to_str().unwrap();
+        let password_file = format!("{dir}/password");
         fs::write(&password_file, "right\r\n").unwrap();
 
-        let process = spawn_python("../clickhouse/server.py", &[options, &[home]].concat());
+        let process = spawn_python("../clickhouse/server.py", &[options, &[dir]].concat());
         let url = eventually("chdb listens", || {
-            fs::read_to_string(format!("{home}/url")).ok()
+            fs::read_to_string(format!("{dir}/url")).ok()
         });
         Self {
             _process: process,
@@ -54,7 +54,7 @@ impl ClickHouseServer {
     /// Starts a node that uses this server, and waits until it has created its tables.
     pub fn start_node(&self, settings: &[(&str, &str)]) -> Node {
         let urls = format!("['{}']", self.url);
-        let own = [
+        let base_settings = [
             ("UMBEL__HISTORY__BACKEND", "clickhouse"),
             ("UMBEL__HISTORY__CLICKHOUSE__URLS", urls.as_str()),
             (
@@ -62,7 +62,8 @@ impl ClickHouseServer {
                 self.password_file.as_str(),
             ),
         ];
-        let node = Node::with(&[own.as_slice(), settings].concat());
+
+        let node = Node::with(&[base_settings.as_slice(), settings].concat());
         eventually("the node reads ClickHouse", || {
             (node.http("GET", "/api/v1/history/outages", &[], b"").status == 200).then_some(())
         });

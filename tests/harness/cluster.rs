@@ -66,34 +66,39 @@ impl Cluster {
     }
 
     /// Starts a cluster and waits until all shards are served and fully replicated.
-    pub fn with(plan: ClusterOptions) -> Self {
-        let nodes = plan.nodes;
-        let mut this = Self::without_nodes(plan);
-        let first = this.prepare();
-        this.nodes[first].launcher.init().unwrap();
-        this.nodes[first].start();
+    pub fn with(options: ClusterOptions) -> Self {
+        let nodes = options.nodes;
+        let mut cluster = Self::without_nodes(options);
+        let first = cluster.prepare();
+        cluster.nodes[first].launcher.init().unwrap();
+        cluster.nodes[first].start();
+
         for _ in 1..nodes {
-            let (token, n) = (this.token(), this.prepare());
-            this.join(n, &token);
+            let token = cluster.token();
+            let n = cluster.prepare();
+            cluster.join(n, &token);
         }
+
         thread::scope(|scope| {
-            for node in this.nodes.iter_mut().skip(1) {
+            for node in cluster.nodes.iter_mut().skip(1) {
                 scope.spawn(|| node.start());
             }
         });
-        this.wait_until_stable();
-        this
+        cluster.wait_until_stable();
+        cluster
     }
 
     /// Creates an empty cluster, for tests that start the nodes themselves.
-    pub fn without_nodes(plan: ClusterOptions) -> Self {
+    pub fn without_nodes(options: ClusterOptions) -> Self {
         let folder = tempfile::tempdir().unwrap();
         Self {
             nodes: Vec::new(),
-            network: plan.can_be_cut.then(|| Network::create().unwrap()),
-            authority: plan.has_certificates.then(|| TestCa::create(folder.path())),
+            network: options.can_be_cut.then(|| Network::create().unwrap()),
+            authority: options
+                .has_certificates
+                .then(|| TestCa::create(folder.path())),
             folder,
-            plan,
+            plan: options,
         }
     }
 
@@ -105,6 +110,7 @@ impl Cluster {
         fs::create_dir(&folder).unwrap();
         let namespace = self.network.as_mut();
         let namespace = namespace.map(|network| network.add_node().unwrap());
+
         let seeds: Vec<String> = self.nodes.iter().map(|n| n.link().to_owned()).collect();
         let config = ClusterNode {
             data: &folder.join("data"),
@@ -113,13 +119,14 @@ impl Cluster {
             n,
             shards: self.plan.shards,
         };
-        let mut more = self.plan.more.to_owned() + "\n";
+        let mut extra_config = self.plan.more.to_owned() + "\n";
         if self.authority.is_some() {
             let ca = self.folder.path().join("ca").display().to_string();
-            more += &TLS_LISTENER_CONFIG.replace('@', &ca);
+            extra_config += &TLS_LISTENER_CONFIG.replace('@', &ca);
         }
+
         self.nodes
-            .push(Member::new(&folder, &config, &more, namespace));
+            .push(Member::new(&folder, &config, &extra_config, namespace));
         n
     }
 
@@ -192,28 +199,28 @@ impl Cluster {
                 eventually(format!("node {n} sees all shards settled"), || {
                     let cluster = node.get("/api/v1/cluster")?;
                     let shards = cluster["shards"].as_u64()?;
-                    let all = shards == u64::from(self.plan.shards)
+                    let is_settled = shards == u64::from(self.plan.shards)
                         && cluster["shards_served"] == shards
                         && cluster["shards_ok"] == shards
                         && self.has_preferred_owners(n);
                     let ready = node.http("GET", "/readyz", &[], b"").ok()?.status == 200;
-                    (all && ready).then_some(())
+                    (is_settled && ready).then_some(())
                 });
             }
         }
     }
 
     /// Returns whether every shard is on its preferred owner.
-    fn has_preferred_owners(&self, seen_by: usize) -> bool {
-        self.shards(seen_by).is_some_and(|shards| {
-            let at_home = |shard: &Value| shard["owner"] == shard["preferred"];
-            shards.iter().all(at_home)
+    fn has_preferred_owners(&self, observer: usize) -> bool {
+        self.shards(observer).is_some_and(|shards| {
+            let is_preferred = |shard: &Value| shard["owner"] == shard["preferred"];
+            shards.iter().all(is_preferred)
         })
     }
 
     /// Shards as a node sees them.
-    pub fn shards(&self, seen_by: usize) -> Option<Vec<Value>> {
-        let shards = self.nodes[seen_by].get("/api/v1/cluster/shards")?;
+    pub fn shards(&self, observer: usize) -> Option<Vec<Value>> {
+        let shards = self.nodes[observer].get("/api/v1/cluster/shards")?;
         shards["items"].as_array().cloned()
     }
 
@@ -225,9 +232,9 @@ impl Cluster {
     /// Index of the node that owns a device, client or topic.
     pub fn owner_of(&self, key: &str) -> usize {
         let shard = self.shard_of(key);
-        let witness = self.nodes.iter().position(Member::is_running).unwrap();
+        let observer = self.nodes.iter().position(Member::is_running).unwrap();
         let id = eventually(format!("the shard of {key} has an owner"), || {
-            let shards = self.shards(witness)?;
+            let shards = self.shards(observer)?;
             let shard = shards.iter().find(|s| s["id"] == shard)?;
             shard["owner"].as_u64()
         });
@@ -236,8 +243,9 @@ impl Cluster {
 
     /// Returns the index of the node with this node ID.
     pub fn index_of(&self, id: u64) -> usize {
-        let mut all = self.indices();
-        all.find(|n| self.nodes[*n].is_running() && self.id(*n) == id)
+        let mut indices = self.indices();
+        indices
+            .find(|n| self.nodes[*n].is_running() && self.id(*n) == id)
             .unwrap()
     }
 
@@ -268,9 +276,9 @@ impl Cluster {
     }
 
     /// Makes node `deaf` drop packets from node `to`. The other direction is unaffected.
-    pub fn block_one_way(&self, deaf: usize, to: usize) {
-        self.namespace(deaf)
-            .drop_packets_from(self.namespace(to))
+    pub fn block_one_way(&self, receiver: usize, sender: usize) {
+        self.namespace(receiver)
+            .drop_packets_from(self.namespace(sender))
             .unwrap();
     }
 

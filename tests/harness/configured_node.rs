@@ -24,13 +24,16 @@ impl ConfiguredNode {
     pub fn start(toml: &str, prepare: impl FnOnce(&Path)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         prepare(folder.path());
-        let home = folder.path().display().to_string();
-        let head = if toml.contains("[node]") {
+
+        let dir = folder.path().display().to_string();
+        let node_section = if toml.contains("[node]") {
             String::new()
         } else {
             "[node]\ndata_dir = \"@/data\"\n".to_owned()
         };
-        let text = format!("{head}[http]\nbind = \"127.0.0.1:0\"\n{toml}").replace('@', &home);
+        let text =
+            format!("{node_section}[http]\nbind = \"127.0.0.1:0\"\n{toml}").replace('@', &dir);
+
         let launcher = Launcher::new(&program("umbel"), folder.path(), &text).unwrap();
         let process = launcher.start().unwrap();
         Self {
@@ -127,7 +130,7 @@ impl TestCa {
 
     fn run(&self, arguments: &[&str]) {
         let folder = self.0.display().to_string();
-        let done = umbel(&[&["ca", "--dir", &folder], arguments].concat());
-        assert_eq!(done.code, Some(0), "{}", done.error);
+        let result = umbel(&[&["ca", "--dir", &folder], arguments].concat());
+        assert_eq!(result.code, Some(0), "{}", result.error);
     }
 }

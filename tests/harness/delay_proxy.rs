@@ -20,13 +20,15 @@ impl DelayProxy {
     pub fn start(target: SocketAddr) -> Self {
         let listener = TcpListener::bind((target.ip(), 0)).unwrap();
         let delay = Arc::new(Mutex::new(Some(Duration::ZERO)));
-        let (address, shared) = (listener.local_addr().unwrap(), Arc::clone(&delay));
+        let address = listener.local_addr().unwrap();
+        let shared = Arc::clone(&delay);
+
         thread::spawn(move || {
-            let callers = listener.incoming().flatten();
-            for caller in callers.take_while(|_| shared.lock().unwrap().is_some()) {
+            let clients = listener.incoming().flatten();
+            for client in clients.take_while(|_| shared.lock().unwrap().is_some()) {
                 if let Ok(server) = TcpStream::connect(target) {
-                    forward(&caller, &server, Arc::clone(&shared));
-                    forward(&server, &caller, Arc::clone(&shared));
+                    forward(&client, &server, Arc::clone(&shared));
+                    forward(&server, &client, Arc::clone(&shared));
                 }
             }
         });
@@ -56,9 +58,11 @@ impl Drop for DelayProxy {
     reason = "the sleep is the simulated latency"
 )]
 fn forward(from: &TcpStream, to: &TcpStream, delay: Arc<Mutex<Option<Duration>>>) {
-    let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+    let mut from = from.try_clone().unwrap();
+    let mut to = to.try_clone().unwrap();
     drop(to.set_nodelay(true));
     let (sender, in_transit) = mpsc::channel();
+
     thread::spawn(move || {
         let mut buffer = [0; 8192];
         while let Ok(count @ 1..) = from.read(&mut buffer) {
@@ -68,6 +72,7 @@ fn forward(from: &TcpStream, to: &TcpStream, delay: Arc<Mutex<Option<Duration>>>
             }
         }
     });
+
     thread::spawn(move || {
         for (due, bytes) in in_transit {
             thread::sleep(due.saturating_duration_since(Instant::now()));

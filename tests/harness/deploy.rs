@@ -30,42 +30,45 @@ struct MetricSelector {
 
 /// Extracts the selectors of all Umbel metrics from `text`.
 fn parse_selectors(text: &str) -> Vec<MetricSelector> {
-    let mut found = Vec::new();
+    let mut selectors = Vec::new();
     let mut rest = text;
-    while let Some(at) = rest.find("umbel_") {
-        rest = &rest[at..];
+    while let Some(position) = rest.find("umbel_") {
+        rest = &rest[position..];
         let end = rest
             .find(|c: char| !c.is_ascii_lowercase() && !c.is_ascii_digit() && c != '_')
             .unwrap_or(rest.len());
         let (name, after) = rest.split_at(end);
+
         let matchers = after
             .strip_prefix('{')
             .and_then(|inner| inner.split_once('}'))
             .map_or("", |(matchers, _)| matchers);
         let labels = matchers.split(", ").filter_map(|matcher| {
-            let at = matcher.find(['=', '!'])?;
-            let (label, value) = matcher.split_at(at);
+            let position = matcher.find(['=', '!'])?;
+            let (label, value) = matcher.split_at(position);
             let is_exact = value.starts_with("=\"");
             let value = value.trim_start_matches(['=', '!', '~']).trim_matches('"');
             Some((label.to_owned(), value.to_owned(), is_exact))
         });
-        found.push(MetricSelector {
+
+        selectors.push(MetricSelector {
             name: name.to_owned(),
             labels: labels.collect(),
         });
         rest = after;
     }
-    found
+    selectors
 }
 
 /// Expressions of the dashboard.
 fn panels() -> Vec<String> {
     let text = fs::read_to_string(deploy("grafana/umbel.json")).unwrap();
-    let board: Value = serde_json::from_str(&text).unwrap();
-    assert_eq!(board["schemaVersion"], 38);
+    let dashboard: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(dashboard["schemaVersion"], 38);
+
     let mut seen = BTreeSet::new();
     let mut expressions = Vec::new();
-    for panel in board["panels"].as_array().unwrap() {
+    for panel in dashboard["panels"].as_array().unwrap() {
         assert!(seen.insert(panel["id"].as_u64()), "duplicate panel ID");
         for target in panel["targets"].as_array().into_iter().flatten() {
             assert_eq!(target["datasource"]["uid"], "${datasource}", "{target}");
@@ -104,7 +107,7 @@ fn collect_metric_names() -> BTreeSet<String> {
             let is_skipped = ["node_modules", "target", "tests"].contains(&name.as_str());
             if path.is_dir() && !name.starts_with('.') && !is_skipped {
                 folders.push(path);
-            } else if path.extension().is_some_and(|kind| kind == "rs") {
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
                 let text = fs::read_to_string(&path).unwrap();
                 let quoted = text.split('"').filter(|part| part.starts_with("umbel_"));
                 names.extend(quoted.map(str::to_owned));
@@ -124,32 +127,37 @@ pub fn check_metric_labels(page: &str) -> (usize, BTreeSet<String>) {
         let (name, labels) = line.split_once(['{', ' ']).unwrap();
         series.entry(name).or_default().push(labels);
     }
-    let (mut compared, mut unseen) = (0, BTreeSet::new());
+
+    let mut compared = 0;
+    let mut unseen = BTreeSet::new();
     for expression in panels().into_iter().chain(alerts()) {
-        let all = parse_selectors(&expression);
-        assert!(!all.is_empty() || expression.contains("up{") || expression.contains("umbel:"));
-        for MetricSelector { name, labels } in all {
+        let selectors = parse_selectors(&expression);
+        assert!(
+            !selectors.is_empty() || expression.contains("up{") || expression.contains("umbel:")
+        );
+        for MetricSelector { name, labels } in selectors {
             let base = ["_bucket", "_sum", "_count"]
                 .iter()
                 .find_map(|suffix| name.strip_suffix(suffix))
                 .unwrap_or(&name);
             assert!(names.contains(base), "unknown metric {name}: {expression}");
-            let Some(shown) = series.get(name.as_str()) else {
+            let Some(label_sets) = series.get(name.as_str()) else {
                 unseen.insert(base.to_owned());
                 continue;
             };
+
             for (label, value, is_exact) in labels {
                 if ["job", "instance"].contains(&label.as_str()) {
                     continue;
                 }
                 // A rule has series only for groups with devices.
-                let wanted = if is_exact && label != "rule" {
+                let expected = if is_exact && label != "rule" {
                     format!("{label}=\"{value}\"")
                 } else {
                     format!("{label}=\"")
                 };
-                let fits = shown.iter().any(|labels| labels.contains(&wanted));
-                assert!(fits, "{name} has no {wanted}: {expression}");
+                let is_present = label_sets.iter().any(|labels| labels.contains(&expected));
+                assert!(is_present, "{name} has no {expected}: {expression}");
                 compared += 1;
             }
         }

@@ -37,8 +37,8 @@ impl Events {
 
     fn next_line(&mut self) -> Option<String> {
         let mut line = String::new();
-        let read = self.0.read_line(&mut line).unwrap();
-        (read > 0).then(|| line.trim_end().to_owned())
+        let count = self.0.read_line(&mut line).unwrap();
+        (count > 0).then(|| line.trim_end().to_owned())
     }
 
     /// Returns the ID and data line of the next event that mentions `device`.

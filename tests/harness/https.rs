@@ -91,9 +91,13 @@ impl Https {
 
     /// Like [`Self::call`], for a request that must succeed.
     pub fn ok(&self, method: &str, path: &str, body: &Value) -> HttpResponse {
-        let answer = self.call(method, path, body);
-        assert!(answer.status < 300, "{method} {path}: {}", answer.text());
-        answer
+        let response = self.call(method, path, body);
+        assert!(
+            response.status < 300,
+            "{method} {path}: {}",
+            response.text()
+        );
+        response
     }
 }
 
@@ -104,7 +108,7 @@ impl Read for Exchange {
         loop {
             match conn.reader().read(bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {},
-                done => return done,
+                result => return result,
             }
             conn.read_tls(sock)?;
             conn.process_new_packets().map_err(io::Error::other)?;
@@ -124,6 +128,7 @@ impl Exchange {
         let socket = TcpStream::connect(server).unwrap();
         socket.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         socket.set_nodelay(true).unwrap();
+
         let name = "localhost".try_into().unwrap();
         let tls = ClientConnection::new(Arc::clone(tls), name).unwrap();
         let mut exchange = Self {
@@ -169,12 +174,19 @@ impl Exchange {
 
     /// Like [`Self::finish`]. Returns `None` if there is no response, as after a rejected TLS handshake.
     pub fn try_finish(mut self) -> Option<HttpResponse> {
-        let (began, mut chunk) = (std::time::Instant::now(), [0; 4096]);
+        let started_at = std::time::Instant::now();
+        let mut chunk = [0; 4096];
         while let Ok(count @ 1..) = self.read(&mut chunk) {
             self.received.extend(&chunk[..count]);
-            assert!(began.elapsed() < TEST_TIMEOUT, "the response does not end");
+            assert!(
+                started_at.elapsed() < TEST_TIMEOUT,
+                "the response does not end"
+            );
         }
-        assert!(began.elapsed() < TEST_TIMEOUT, "the response does not end");
+        assert!(
+            started_at.elapsed() < TEST_TIMEOUT,
+            "the response does not end"
+        );
         HttpResponse::parse(&self.received)
     }
 }

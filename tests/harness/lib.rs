@@ -60,6 +60,6 @@ pub use umbel_testbed::{
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Polls `state` until it returns a value. `why` describes the condition in the timeout message.
-pub fn eventually<T>(why: impl Display, mut state: impl FnMut() -> Option<T>) -> T {
-    umbel_testbed::until(TEST_TIMEOUT, why, || Ok(state())).unwrap()
+pub fn eventually<T>(description: impl Display, mut poll: impl FnMut() -> Option<T>) -> T {
+    umbel_testbed::until(TEST_TIMEOUT, description, || Ok(poll())).unwrap()
 }

@@ -44,7 +44,7 @@ struct Permit;
 impl Permit {
     fn acquire() -> Self {
         static QUEUE: Mutex<()> = Mutex::new(());
-        let _turn = QUEUE.lock().unwrap();
+        let _guard = QUEUE.lock().unwrap();
         while RUNNING_TESTS.load(Ordering::Relaxed) >= TESTS_MIN && is_machine_busy() {}
         RUNNING_TESTS.fetch_add(1, Ordering::Relaxed);
         Self

@@ -30,10 +30,10 @@ impl Member {
     pub(crate) fn new(
         folder: &Path,
         config: &ClusterNode<'_>,
-        more: &str,
+        extra_config: &str,
         namespace: Option<Namespace>,
     ) -> Self {
-        let text = config.config() + more;
+        let text = config.config() + extra_config;
         let launcher = Launcher::new(&program("umbel"), folder, &text).unwrap();
         Self {
             launcher: launcher.in_namespace(namespace),
@@ -100,8 +100,8 @@ impl Member {
     }
 
     /// Sets the open file limit for later starts.
-    pub fn limit_files(&mut self, most: u64) {
-        self.launcher.limit_files(most);
+    pub fn limit_files(&mut self, limit: u64) {
+        self.launcher.limit_files(limit);
     }
 
     /// Gives the node an adjustable wall clock from its next start. Needs libfaketime.
@@ -158,8 +158,8 @@ impl Member {
     }
 
     /// Delays every log sync by `by` until the returned guard is dropped. Needs root and strace.
-    pub fn slow_disk(&self, by: Duration) -> SlowDisk {
-        SlowDisk::attach(self.pid(), by).unwrap()
+    pub fn slow_disk(&self, delay: Duration) -> SlowDisk {
+        SlowDisk::attach(self.pid(), delay).unwrap()
     }
 
     pub fn pid(&self) -> u32 {
@@ -214,17 +214,17 @@ impl Member {
 
     /// Sends a GET and returns the JSON body if the status is 200.
     pub fn get(&self, path: &str) -> Option<Value> {
-        let answer = self.http("GET", path, &[], b"").ok()?;
-        (answer.status == 200).then(|| answer.json())
+        let response = self.http("GET", path, &[], b"").ok()?;
+        (response.status == 200).then(|| response.json())
     }
 
     /// Patches the desired state of a device's classic shadow. Returns the status and body.
     pub fn update(&self, device: &str, desired: &Value) -> io::Result<(u16, Value)> {
         let path = format!("/api/v1/devices/{device}/shadows/$classic");
         let body = serde_json::json!({ "desired": desired }).to_string();
-        let kind = [("content-type", "application/merge-patch+json")];
-        let answer = self.http("PATCH", &path, &kind, body.as_bytes())?;
-        Ok((answer.status, answer.json()))
+        let headers = [("content-type", "application/merge-patch+json")];
+        let response = self.http("PATCH", &path, &headers, body.as_bytes())?;
+        Ok((response.status, response.json()))
     }
 
     /// Retries a shadow update until it is accepted. Returns the new version.

@@ -49,14 +49,14 @@ impl RawMqtt {
 
     /// Connects and completes an MQTT 3.1.1 CONNECT with a clean session.
     pub fn connected(server: SocketAddr, client: &str, keep_alive: u16) -> Self {
-        let mut wire = Self::open(server);
-        wire.send(&connect_packet(4, client, keep_alive, 0x02));
+        let mut connection = Self::open(server);
+        connection.send(&connect_packet(4, client, keep_alive, 0x02));
         assert_eq!(
-            wire.packet().unwrap(),
+            connection.packet().unwrap(),
             [0x20, 2, 0, 0],
             "CONNACK of {client}"
         );
-        wire
+        connection
     }
 
     /// Sends bytes as they are.
@@ -73,7 +73,9 @@ impl RawMqtt {
     pub fn packet(&mut self) -> Option<Vec<u8>> {
         let mut packet = vec![0; 1];
         self.read_exact(&mut packet).ok()?;
-        let (mut length, mut shift) = (0_usize, 0);
+
+        let mut length = 0_usize;
+        let mut shift = 0;
         loop {
             let mut byte = [0; 1];
             self.read_exact(&mut byte).ok()?;
@@ -84,6 +86,7 @@ impl RawMqtt {
                 break;
             }
         }
+
         let mut body = vec![0; length];
         self.read_exact(&mut body).ok()?;
         packet.extend(body);
@@ -99,8 +102,8 @@ impl RawMqtt {
         }
     }
 
-    pub fn set_read_timeout(&self, span: Duration) {
-        self.stream.set_read_timeout(Some(span)).unwrap();
+    pub fn set_read_timeout(&self, timeout: Duration) {
+        self.stream.set_read_timeout(Some(timeout)).unwrap();
     }
 
     /// Resets the TCP connection, so that the server notices immediately without a DISCONNECT.
@@ -126,6 +129,7 @@ pub(crate) fn tls_config_with(ca: &Path, identity: Option<(&Path, &Path)>) -> Ar
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots);
+
     let Some((certificate, key)) = identity else {
         return Arc::new(config.with_no_client_auth());
     };
@@ -149,8 +153,8 @@ pub fn connect_packet(level: u8, client: &str, keep_alive: u16, flags: u8) -> Ve
 }
 
 /// A packet with this first byte and body.
-pub fn framed(first: u8, body: &[u8]) -> Vec<u8> {
-    let mut packet = vec![first];
+pub fn framed(first_byte: u8, body: &[u8]) -> Vec<u8> {
+    let mut packet = vec![first_byte];
     let mut rest = body.len();
     loop {
         let byte = u8::try_from(rest & 0x7f).unwrap();

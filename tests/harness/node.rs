@@ -64,13 +64,13 @@ impl Node {
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect();
-        let (process, at) = launch(&program, folder.path(), &settings);
+        let (process, endpoints) = launch(&program, folder.path(), &settings);
         Self {
             program,
             folder,
             process: Some(process),
             settings,
-            at,
+            at: endpoints,
         }
     }
 
@@ -82,9 +82,9 @@ impl Node {
     /// Restarts the node on the same data, with new ports.
     pub fn restart(&mut self) {
         self.kill();
-        let (process, at) = launch(&self.program, self.folder.path(), &self.settings);
+        let (process, endpoints) = launch(&self.program, self.folder.path(), &self.settings);
         self.process = Some(process);
-        self.at = at;
+        self.at = endpoints;
     }
 
     /// Like [`Self::restart`], with added or replaced settings.
@@ -115,9 +115,9 @@ impl Node {
 
     /// Sends a GET to the API and asserts status 200.
     pub fn get(&self, path: &str) -> Value {
-        let answer = self.http("GET", path, &[], b"");
-        assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-        answer.json()
+        let response = self.http("GET", path, &[], b"");
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
+        response.json()
     }
 
     /// Sends a request to the API.
@@ -140,8 +140,8 @@ impl Node {
             .arg(folder.join("data/ca"))
             .args(["issue", device, "--out"])
             .arg(folder.join("issued"));
-        let done = outcome(&mut command, "");
-        assert_eq!(done.code, Some(0), "{}", done.error);
+        let result = outcome(&mut command, "");
+        assert_eq!(result.code, Some(0), "{}", result.error);
         let path = |suffix: &str| folder.join("issued").join(format!("{device}.{suffix}"));
         (path("pem"), path("key"))
     }
@@ -171,6 +171,6 @@ fn launch(program: &Path, folder: &Path, settings: &[(String, String)]) -> (Proc
         .arg("--any-port")
         .envs(settings.iter().map(|(key, value)| (key, value)));
     let process = Process::start(folder, command).unwrap();
-    let at = process.ports().unwrap();
-    (process, at)
+    let endpoints = process.ports().unwrap();
+    (process, endpoints)
 }

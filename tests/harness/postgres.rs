@@ -28,9 +28,10 @@ fn program(name: &str, folder: &Path) -> Command {
     let versions = fs::read_dir("/usr/lib/postgresql").expect("run `bash .ci/setup`");
     let newest: Option<PathBuf> = versions.map(|version| version.unwrap().path()).max();
     let mut command = Command::new(newest.unwrap().join("bin").join(name));
+
     if geteuid().is_root() {
-        let id = |of| {
-            outcome(Command::new("id").args([of, "postgres"]), "")
+        let id = |flag| {
+            outcome(Command::new("id").args([flag, "postgres"]), "")
                 .out
                 .trim()
                 .parse()
@@ -46,14 +47,14 @@ fn program(name: &str, folder: &Path) -> Command {
 /// The rows of a query, one on each line.
 pub fn psql(database: &str, sql: &str) -> Result<String, String> {
     let mut command = Command::new("psql");
-    let done = outcome(
+    let result = outcome(
         command.args(["-XqAt", "-v", "ON_ERROR_STOP=1", database, "-c", sql]),
         "",
     );
-    if done.code == Some(0) {
-        Ok(done.out.trim().to_owned())
+    if result.code == Some(0) {
+        Ok(result.out.trim().to_owned())
     } else {
-        Err(done.error)
+        Err(result.error)
     }
 }
 
@@ -61,10 +62,11 @@ impl Postgres {
     /// Starts a server with the database `fleet`. Its owner `umbel` has no other privileges and
     /// must use TLS.
     pub fn start() -> Self {
-        let (folder, [at]) = (tempfile::tempdir().unwrap(), free_addresses().unwrap());
-        let home = folder.path();
-        TestCa::create(home);
-        run_checked(program("initdb", home).args([
+        let folder = tempfile::tempdir().unwrap();
+        let [address] = free_addresses().unwrap();
+        let dir = folder.path();
+        TestCa::create(dir);
+        run_checked(program("initdb", dir).args([
             "-D",
             "data",
             "-U",
@@ -75,10 +77,11 @@ impl Postgres {
             "--no-locale",
         ]))
         .unwrap();
-        let doors =
+        let access_rules =
             "host all postgres 127.0.0.1/32 trust\nhostssl all umbel 127.0.0.1/32 scram-sha-256\n";
-        fs::write(home.join("data/pg_hba.conf"), doors).unwrap();
-        let mut command = program("postgres", home);
+        fs::write(dir.join("data/pg_hba.conf"), access_rules).unwrap();
+
+        let mut command = program("postgres", dir);
         command.args([
             "-D",
             "data",
@@ -88,7 +91,7 @@ impl Postgres {
             "-k",
             "",
             "-p",
-            &at.port().to_string(),
+            &address.port().to_string(),
         ]);
         command.args([
             "--ssl=on",
@@ -96,13 +99,14 @@ impl Postgres {
             "--ssl_key_file=../ca/server.key",
         ]);
         // SIGQUIT stops all Postgres processes immediately, so the next start runs crash recovery.
-        let server = Server::start(command, at, home.join("log"), Signal::QUIT);
-        let port = at.port();
-        let first = format!("postgres://postgres@127.0.0.1:{port}/postgres");
+        let server = Server::start(command, address, dir.join("log"), Signal::QUIT);
+
+        let port = address.port();
+        let admin_url = format!("postgres://postgres@127.0.0.1:{port}/postgres");
         eventually("Postgres answers", || {
-            psql(&first, "CREATE USER umbel PASSWORD 'open sesame'").ok()
+            psql(&admin_url, "CREATE USER umbel PASSWORD 'open sesame'").ok()
         });
-        psql(&first, "CREATE DATABASE fleet OWNER umbel").unwrap();
+        psql(&admin_url, "CREATE DATABASE fleet OWNER umbel").unwrap();
         Self {
             server,
             port,
@@ -121,14 +125,14 @@ impl Postgres {
     }
 
     /// Returns a sink spec for this server, extended with the fields of `more`.
-    pub fn sink(&self, more: &Value) -> Value {
+    pub fn sink(&self, extra_fields: &Value) -> Value {
         let mut spec = json!({
             "type": "postgres", "url": format!("postgres://umbel@127.0.0.1:{}/fleet", self.port),
             "password": "open sesame", "ca": fs::read_to_string(self.folder.path().join("ca/ca.pem")).unwrap(), "streams": ["*"],
         });
         spec.as_object_mut()
             .unwrap()
-            .extend(more.as_object().unwrap().clone());
+            .extend(extra_fields.as_object().unwrap().clone());
         spec
     }
 

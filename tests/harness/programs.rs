@@ -34,8 +34,8 @@ pub fn program(name: &str) -> PathBuf {
 /// Returns `PATH` with this workspace's programs in front, for shell commands.
 pub fn search_path() -> OsString {
     let inherited = env::var_os("PATH").unwrap_or_default();
-    let ours = program("umbel").with_file_name("");
-    env::join_paths(iter::once(ours).chain(env::split_paths(&inherited))).unwrap()
+    let bin_dir = program("umbel").with_file_name("");
+    env::join_paths(iter::once(bin_dir).chain(env::split_paths(&inherited))).unwrap()
 }
 
 fn root() -> &'static Path {
@@ -97,9 +97,10 @@ pub fn mosquitto_sub(node: &Node, arguments: &[&str]) -> BackgroundProcess {
 }
 
 /// `mosquitto_pub` or `mosquitto_sub` for a plain listener, not yet started.
-pub fn mosquitto(name: &str, at: SocketAddr, arguments: &[&str]) -> Command {
+pub fn mosquitto(name: &str, address: SocketAddr, arguments: &[&str]) -> Command {
     let mut command = Command::new(name);
-    let (host, port) = (at.ip().to_string(), at.port().to_string());
+    let host = address.ip().to_string();
+    let port = address.port().to_string();
     command.args(["-h", &host, "-p", &port]).args(arguments);
     command
 }
@@ -112,6 +113,7 @@ fn finish(mut command: impl std::borrow::BorrowMut<Command>) -> Output {
             Path::new(command.get_program()).display()
         )
     });
+
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let arguments: Vec<&OsStr> = command.get_args().collect();
     assert!(
@@ -139,8 +141,8 @@ pub fn umbel(arguments: &[&str]) -> Outcome {
 pub fn campaign(name: &str, arguments: &[&str]) {
     let mut command = Command::new(program("umbel-chaos"));
     command.arg(name).arg("--umbel").arg(program("umbel"));
-    let done = outcome(command.args(arguments), "");
-    assert_eq!(done.code, Some(0), "{}\n{}", done.out, done.error);
+    let result = outcome(command.args(arguments), "");
+    assert_eq!(result.code, Some(0), "{}\n{}", result.out, result.error);
 }
 
 /// A background process, killed when dropped.

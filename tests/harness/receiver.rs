@@ -45,15 +45,19 @@ impl Receiver {
     /// Listens on an ephemeral port.
     pub fn start(reply: Reply) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (at, received) = (listener.local_addr().unwrap(), Arc::default());
-        let all = Arc::clone(&received);
+        let address = listener.local_addr().unwrap();
+        let received = Arc::default();
+        let requests = Arc::clone(&received);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let all = Arc::clone(&all);
-                thread::spawn(move || serve(&stream, &all, reply));
+                let requests = Arc::clone(&requests);
+                thread::spawn(move || serve(&stream, &requests, reply));
             }
         });
-        Self { at, received }
+        Self {
+            at: address,
+            received,
+        }
     }
 
     pub fn url(&self, path: &str) -> String {
@@ -62,9 +66,10 @@ impl Receiver {
 
     /// Returns the requests whose path starts with `path`.
     pub fn received(&self, path: &str) -> Vec<Received> {
-        let all = self.received.lock().unwrap();
-        all.iter()
-            .filter(|one| one.path.starts_with(path))
+        let requests = self.received.lock().unwrap();
+        requests
+            .iter()
+            .filter(|request| request.path.starts_with(path))
             .cloned()
             .collect()
     }
@@ -72,35 +77,42 @@ impl Receiver {
     /// Like `received`, but waits for at least `count` requests.
     pub fn wait_for(&self, path: &str, count: usize) -> Vec<Received> {
         eventually(format_args!("{count} requests to {path}"), || {
-            Some(self.received(path)).filter(|came| came.len() >= count)
+            Some(self.received(path)).filter(|requests| requests.len() >= count)
         })
     }
 }
 
-fn serve(mut stream: &TcpStream, all: &Mutex<Vec<Received>>, reply: Reply) -> io::Result<()> {
+fn serve(mut stream: &TcpStream, requests: &Mutex<Vec<Received>>, reply: Reply) -> io::Result<()> {
     let mut reader = BufReader::new(stream);
     let head = reader.by_ref().lines().map_while(Result::ok);
     let head: Vec<_> = head.take_while(|line| !line.is_empty()).collect();
     let Some(path) = head.first().and_then(|line| line.split(' ').nth(1)) else {
         return Ok(());
     };
+
     let headers = head.iter().filter_map(|line| line.split_once(": "));
     let headers = headers.map(|(name, value)| (name.to_lowercase(), value.to_owned()));
     let headers: BTreeMap<_, _> = headers.collect();
     let length = headers.get("content-length");
     let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
     reader.read_exact(&mut body)?;
-    let before = {
-        let mut all = all.lock().unwrap();
-        all.push(Received {
+
+    let earlier_count = {
+        let mut requests = requests.lock().unwrap();
+        requests.push(Received {
             path: path.to_owned(),
             headers,
             body: String::from_utf8(body).unwrap(),
             at: Instant::now(),
         });
-        all.iter().filter(|one| one.path == path).count() - 1
+        requests
+            .iter()
+            .filter(|request| request.path == path)
+            .count()
+            - 1
     };
-    let Some((status, body)) = reply(path, before) else {
+
+    let Some((status, body)) = reply(path, earlier_count) else {
         return io::copy(&mut reader, &mut io::sink()).map(drop);
     };
     let length = body.len();

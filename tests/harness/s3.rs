@@ -22,10 +22,12 @@ impl S3Server {
         let rclone = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/rclone/bin/rclone");
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir_all(folder.path().join("root/clips")).unwrap();
+
         let arguments = "serve s3 root --addr 127.0.0.1:0 --auth-key umbel,right --log-file log";
-        let mut serve = Command::new(rclone);
+        let mut command = Command::new(rclone);
         let process =
-            BackgroundProcess::start(serve.args(arguments.split(' ')).current_dir(&folder));
+            BackgroundProcess::start(command.args(arguments.split(' ')).current_dir(&folder));
+
         let address = eventually("rclone listens", || {
             let log = fs::read_to_string(folder.path().join("log")).ok()?;
             let (_, url) = log.split_once("[http://")?;

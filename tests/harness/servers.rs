@@ -13,8 +13,8 @@ use crate::eventually;
 
 /// Returns the Python virtual environment built from `.ci/requirements.txt`.
 pub fn venv() -> PathBuf {
-    let usual = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv");
-    std::env::var_os("UMBEL_VENV").map_or_else(usual, PathBuf::from)
+    let default_path = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/venv");
+    std::env::var_os("UMBEL_VENV").map_or_else(default_path, PathBuf::from)
 }
 
 /// A third-party server process, killed when dropped.
@@ -28,11 +28,11 @@ pub struct Server {
 
 impl Server {
     /// Starts the server and waits until it listens. `signal` must stop it immediately.
-    pub fn start(command: Command, at: SocketAddr, log: PathBuf, signal: Signal) -> Self {
+    pub fn start(command: Command, address: SocketAddr, log: PathBuf, signal: Signal) -> Self {
         let child = None;
         let mut server = Self {
             command,
-            at,
+            at: address,
             log,
             signal,
             child,
@@ -87,7 +87,7 @@ impl Drop for Server {
 }
 
 /// Starts an in-memory Kafka-compatible broker. It loses its topics and producers when killed.
-pub fn tansu(folder: &Path, at: SocketAddr, advertised: SocketAddr) -> Server {
+pub fn tansu(folder: &Path, address: SocketAddr, advertised: SocketAddr) -> Server {
     let pythons = fs::read_dir(venv().join("lib")).unwrap();
     let mut programs = pythons.map(|python| {
         python
@@ -105,8 +105,8 @@ pub fn tansu(folder: &Path, at: SocketAddr, advertised: SocketAddr) -> Server {
             "broker",
             "--silent",
             "--listener-url",
-            &format!("tcp://{at}"),
+            &format!("tcp://{address}"),
         ])
         .args(["--advertised-listener-url", &format!("tcp://{advertised}")]);
-    Server::start(command, at, folder.join("tansu.log"), Signal::KILL)
+    Server::start(command, address, folder.join("tansu.log"), Signal::KILL)
 }

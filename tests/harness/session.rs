@@ -63,7 +63,8 @@ impl Session {
     /// Requests a persistent session that expires `expiry` seconds after the disconnect.
     #[must_use]
     pub fn durable(mut self, expiry: u32) -> Self {
-        (self.clean, self.expiry) = (false, expiry);
+        self.clean = false;
+        self.expiry = expiry;
         self
     }
 
@@ -97,17 +98,17 @@ impl Session {
 
     /// Connects and returns the CONNACK reason code, if one arrives.
     pub fn try_open(&mut self, server: SocketAddr) -> Option<u8> {
-        let mut wire = match &self.tls {
+        let mut connection = match &self.tls {
             Some(tls) => RawMqtt::open_tls(server, Arc::clone(tls)),
             None => RawMqtt::open(server),
         };
-        wire.send(&self.connect());
-        let answer = wire.packet()?;
-        let [0x20, _, present, code, ..] = answer[..] else {
+        connection.send(&self.connect());
+        let connack = connection.packet()?;
+        let [0x20, _, present, code, ..] = connack[..] else {
             return None;
         };
         self.was_present = present & 1 == 1;
-        self.wire = Some(wire);
+        self.wire = Some(connection);
         Some(code)
     }
 
@@ -120,6 +121,7 @@ impl Session {
         }
         body.extend([5, flags]);
         body.extend(self.keep_alive.to_be_bytes());
+
         let properties = if self.expiry > 0 {
             [&[0x11][..], &self.expiry.to_be_bytes()].concat()
         } else {
@@ -127,6 +129,7 @@ impl Session {
         };
         body.push(u8::try_from(properties.len()).unwrap());
         body.extend(properties);
+
         text(&mut body, &self.client);
         if let Some(will) = &self.will {
             body.push(0);
@@ -153,8 +156,8 @@ impl Session {
         text(&mut body, filter);
         body.push(qos);
         self.wire().send(&framed(0x82, &body));
-        let answer = self.wait_for_ack(0x90, id);
-        *answer.last().unwrap()
+        let suback = self.wait_for_ack(0x90, id);
+        *suback.last().unwrap()
     }
 
     /// Publishes with QoS 1 and returns the PUBACK reason code. Maps `NO_SUBSCRIBERS` to 0.
@@ -167,26 +170,26 @@ impl Session {
         self.publish_with(0x33, topic, payload)
     }
 
-    fn publish_with(&mut self, first: u8, topic: &str, payload: &str) -> u8 {
+    fn publish_with(&mut self, first_byte: u8, topic: &str, payload: &str) -> u8 {
         let id = self.id();
         let mut body = Vec::new();
         text(&mut body, topic);
         body.extend(id.to_be_bytes());
         body.push(0);
         body.extend(payload.as_bytes());
-        self.wire().send(&framed(first, &body));
-        let answer = self.wait_for_ack(0x40, id);
-        let code = answer.get(4).copied().unwrap_or(0);
+        self.wire().send(&framed(first_byte, &body));
+        let puback = self.wait_for_ack(0x40, id);
+        let code = puback.get(4).copied().unwrap_or(0);
         if code == NO_SUBSCRIBERS { 0 } else { code }
     }
 
     /// Waits for the acknowledgment of packet `id`, buffering messages that arrive first.
-    fn wait_for_ack(&mut self, first: u8, id: u16) -> Vec<u8> {
+    fn wait_for_ack(&mut self, first_byte: u8, id: u16) -> Vec<u8> {
         loop {
             let packet = self.packet().unwrap_or_else(|| {
                 panic!("{}: the connection ended: {:?}", self.client, self.ended)
             });
-            if packet[0] == first && packet[2..4] == id.to_be_bytes() {
+            if packet[0] == first_byte && packet[2..4] == id.to_be_bytes() {
                 return packet;
             }
             if let Some(message) = self.handle_incoming(&packet) {
@@ -196,11 +199,12 @@ impl Session {
     }
 
     /// Returns the next message, or `None` on timeout or disconnect.
-    pub fn message(&mut self, patience: Duration) -> Option<Message> {
+    pub fn message(&mut self, timeout: Duration) -> Option<Message> {
         if let Some(message) = self.early.pop_front() {
             return Some(message);
         }
-        self.wire().set_read_timeout(patience);
+
+        self.wire().set_read_timeout(timeout);
         let message = loop {
             let Some(packet) = self.packet() else {
                 break None;
@@ -255,21 +259,24 @@ impl Session {
         if packet[0] & 0xf0 != 0x30 {
             return None;
         }
-        let head = 1 + packet[1..].iter().position(|b| b & 0x80 == 0).unwrap() + 1;
-        let body = &packet[head..];
+
+        let header_length = 1 + packet[1..].iter().position(|b| b & 0x80 == 0).unwrap() + 1;
+        let body = &packet[header_length..];
         let length = usize::from(u16::from_be_bytes([body[0], body[1]]));
         let topic = String::from_utf8(body[2..2 + length].to_vec()).unwrap();
         let mut rest = &body[2 + length..];
+
         let qos = packet[0] >> 1 & 3;
         if qos > 0 {
-            let answer = if qos == 1 { 0x40 } else { 0x50 };
-            self.wire().send(&framed(answer, &rest[..2]));
+            let ack_type = if qos == 1 { 0x40 } else { 0x50 };
+            self.wire().send(&framed(ack_type, &rest[..2]));
             rest = &rest[2..];
         }
-        let properties = usize::from(rest[0]);
+
+        let properties_length = usize::from(rest[0]);
         Some(Message {
             topic,
-            payload: String::from_utf8(rest[1 + properties..].to_vec()).unwrap(),
+            payload: String::from_utf8(rest[1 + properties_length..].to_vec()).unwrap(),
             qos,
             retain: packet[0] & 1 == 1,
         })
@@ -282,8 +289,8 @@ impl Session {
 
     /// Resets the TCP connection without a DISCONNECT.
     pub fn reset(mut self) {
-        if let Some(wire) = self.wire.take() {
-            wire.reset();
+        if let Some(connection) = self.wire.take() {
+            connection.reset();
         }
     }
 }

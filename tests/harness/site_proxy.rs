@@ -47,11 +47,13 @@ impl TcpProxy {
             cut_at: u64::MAX,
             is_dropped: false,
         }));
-        let (address, shared) = (listener.local_addr().unwrap(), Arc::clone(&state));
+
+        let address = listener.local_addr().unwrap();
+        let shared = Arc::clone(&state);
         thread::spawn(move || {
-            let callers = listener.incoming().flatten();
-            for caller in callers.take_while(|_| !shared.lock().unwrap().is_dropped) {
-                connect(&shared, caller);
+            let clients = listener.incoming().flatten();
+            for client in clients.take_while(|_| !shared.lock().unwrap().is_dropped) {
+                connect(&shared, client);
             }
         });
         Self { address, state }
@@ -106,11 +108,12 @@ impl Drop for TcpProxy {
     }
 }
 
-fn connect(shared: &Arc<Mutex<State>>, caller: TcpStream) {
+fn connect(shared: &Arc<Mutex<State>>, client: TcpStream) {
     let mut state = shared.lock().unwrap();
     if state.is_cut() {
         return;
     }
+
     state.targets.rotate_left(1);
     let Some(server) = state
         .targets
@@ -119,16 +122,15 @@ fn connect(shared: &Arc<Mutex<State>>, caller: TcpStream) {
     else {
         return;
     };
-    for (from, to) in [(&caller, &server), (&server, &caller)] {
-        let (from, to, shared) = (
-            from.try_clone().unwrap(),
-            to.try_clone().unwrap(),
-            Arc::clone(shared),
-        );
+
+    for (from, to) in [(&client, &server), (&server, &client)] {
+        let from = from.try_clone().unwrap();
+        let to = to.try_clone().unwrap();
+        let shared = Arc::clone(shared);
         drop(to.set_nodelay(true));
         thread::spawn(move || forward_bytes(&shared, from, to));
     }
-    state.open.extend([caller, server]);
+    state.open.extend([client, server]);
 }
 
 fn forward_bytes(shared: &Mutex<State>, mut from: TcpStream, mut to: TcpStream) {

@@ -106,7 +106,7 @@ fn node_with_a_short_hold() -> (Node, Receiver) {
 
 #[test]
 fn a_regional_outage_notifies_once_on_firing_and_once_on_resolving() {
-    let (node, phone) = node_with_a_short_hold();
+    let (node, receiver) = node_with_a_short_hold();
     let mut devices = region(&node, "eu-north", 100);
     assert_eq!(alerts_after_evaluation(&node, "region-offline"), json!([]));
 
@@ -119,11 +119,12 @@ fn a_regional_outage_notifies_once_on_firing_and_once_on_resolving() {
     );
 
     devices.remove(0).reset();
-    let told = phone.wait_for("/", 1)[0].json();
+    let notification = receiver.wait_for("/", 1)[0].json();
     assert_eq!(
-        told["title"],
+        notification["title"],
         "[FIRING] 11 of 100 devices (11%) in region eu-north are offline"
     );
+
     let firing = alert(&node, "region-offline", "firing");
     assert_eq!(
         [&firing["timeline"][0]["state"], &firing["cause"]],
@@ -134,7 +135,7 @@ fn a_regional_outage_notifies_once_on_firing_and_once_on_resolving() {
         "https://{}/alerts/{}?action=acknowledge",
         node.at.api, firing["id"]
     );
-    assert_eq!(told["alerts"][0]["links"]["acknowledge"], link);
+    assert_eq!(notification["alerts"][0]["links"]["acknowledge"], link);
 
     devices.extend([0, 1].map(|number| connect(&node, "eu-north", number)));
     assert_eq!(
@@ -143,7 +144,7 @@ fn a_regional_outage_notifies_once_on_firing_and_once_on_resolving() {
     );
     devices.push(connect(&node, "eu-north", 2));
     assert_eq!(
-        phone.wait_for("/", 2)[1].json()["alerts"][0]["event"],
+        receiver.wait_for("/", 2)[1].json()["alerts"][0]["event"],
         "resolved"
     );
 
@@ -159,7 +160,7 @@ fn a_regional_outage_notifies_once_on_firing_and_once_on_resolving() {
             .len(),
         1
     );
-    assert_eq!(phone.received("/").len(), 2);
+    assert_eq!(receiver.received("/").len(), 2);
 
     a_reconnected_device_gets_its_pending_delta(&node, "eu-north-4");
 }
@@ -240,8 +241,9 @@ fn sixty_flapping_devices_of_1000_do_not_notify_and_101_offline_notify_once() {
 #[test]
 fn metrics_their_absence_and_silent_streams_fire_and_resolve() {
     let node = Node::start();
-    let hot = json!({"type": "metric", "metric": "air.t", "value_above": 80, "value_clear": 75, "every": "1s"});
-    define(&node, "alert-rules/hot", &hot);
+    let metric_rule = json!({"type": "metric", "metric": "air.t", "value_above": 80, "value_clear": 75, "every": "1s"});
+    define(&node, "alert-rules/hot", &metric_rule);
+
     let mut ovens = ["oven-1", "oven-2"].map(Session::new);
     for (oven, number) in ovens.iter_mut().zip(1..) {
         assert_eq!(oven.try_open(node.at.mqtt), Some(0));
@@ -251,9 +253,10 @@ fn metrics_their_absence_and_silent_streams_fire_and_resolve() {
         );
     }
     let mut report = |degrees: u32| {
-        let said = json!({"air": {"t": degrees}}).to_string();
-        ovens[0].publish("umbel/devices/oven-1/telemetry", &said);
+        let payload = json!({"air": {"t": degrees}}).to_string();
+        ovens[0].publish("umbel/devices/oven-1/telemetry", &payload);
     };
+
     report(90);
     let firing = alert(&node, "hot", "firing");
     assert_eq!(firing["examples"], json!(["oven-1"]));
@@ -261,11 +264,12 @@ fn metrics_their_absence_and_silent_streams_fire_and_resolve() {
     report(70);
     alert(&node, "hot", "resolved");
 
-    let quiet = json!({"type": "stream", "stream": "telemetry", "silent_for": "3s", "every": "1s"});
-    define(&node, "alert-rules/quiet", &quiet);
-    let mute =
+    let stream_rule =
+        json!({"type": "stream", "stream": "telemetry", "silent_for": "3s", "every": "1s"});
+    define(&node, "alert-rules/quiet", &stream_rule);
+    let absence_rule =
         json!({"type": "absent", "metric": "air.t", "silent_for": "3s", "every": "1s", "above": 1});
-    define(&node, "alert-rules/mute", &mute);
+    define(&node, "alert-rules/mute", &absence_rule);
     assert_eq!(alert(&node, "mute", "firing")["count"], 2);
     alert(&node, "quiet", "firing");
     eventually("both resolve", || {
@@ -381,45 +385,48 @@ fn request_as(node: &Node, token: &str, method: &str, path: &str, body: &Value) 
 fn tokens(node: &Node) -> [String; 4] {
     let admin =
         std::fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
-    let ask = |token: &str, method: &str, path: &str, body: Value| {
+    let request = |token: &str, method: &str, path: &str, body: Value| {
         request_as(node, token, method, path, &body)
     };
-    ask(
+    request(
         &admin,
         "PUT",
         "users/anna",
         json!({"spec": {"roles": ["operator"]}}),
     );
-    let [operator, viewer, of_hq] = [
+
+    let [operator, viewer, hq_operator] = [
         ("operator", json!({"user": "anna"})),
         ("viewer", json!({"user": "anna", "roles": ["viewer"]})),
         ("hq", json!({"user": "anna", "devices": "site:hq"})),
     ]
     .map(|(name, spec)| {
-        let made = ask(
+        let response = request(
             &admin,
             "PUT",
             &format!("tokens/{name}"),
             json!({ "spec": spec }),
         );
-        made.json()["token"].as_str().unwrap().to_owned()
+        response.json()["token"].as_str().unwrap().to_owned()
     });
-    [admin, operator, viewer, of_hq]
+    [admin, operator, viewer, hq_operator]
 }
 
 #[test]
 fn users_see_and_silence_only_alerts_in_their_scope_and_silences_survive_a_crash() {
     let mut node = Node::start();
-    let [admin, operator, viewer, of_hq] = tokens(&node);
-    let ask = |token: &str, method: &str, path: &str, body: Value| {
+    let [admin, operator, viewer, hq_operator] = tokens(&node);
+    let request = |token: &str, method: &str, path: &str, body: Value| {
         request_as(&node, token, method, path, &body)
     };
+
     let channel = json!({"spec": {"type": "mqtt", "topic": "ops"}});
     assert_eq!(
-        ask(&operator, "PUT", "channels/ops", channel.clone()).status,
+        request(&operator, "PUT", "channels/ops", channel.clone()).status,
         403
     );
-    assert_eq!(ask(&admin, "PUT", "channels/ops", channel).status, 201);
+    assert_eq!(request(&admin, "PUT", "channels/ops", channel).status, 201);
+
     for site in ["hq", "lab"] {
         send(
             &node,
@@ -430,12 +437,16 @@ fn users_see_and_silence_only_alerts_in_their_scope_and_silences_survive_a_crash
         RawMqtt::connected(node.at.mqtt, &format!("{site}-door"), 0).reset();
     }
     wait_for_count(&node, "state:offline", 2);
+
     let rule = json!({"spec": {"type": "offline", "by": "site"}});
     assert_eq!(
-        ask(&of_hq, "PUT", "alert-rules/sites", rule.clone()).status,
+        request(&hq_operator, "PUT", "alert-rules/sites", rule.clone()).status,
         403
     );
-    assert_eq!(ask(&operator, "PUT", "alert-rules/sites", rule).status, 201);
+    assert_eq!(
+        request(&operator, "PUT", "alert-rules/sites", rule).status,
+        201
+    );
     assert_eq!(alert(&node, "sites", "firing")["group"], "lab");
     eventually("one notification covers both alerts", || {
         (node.get("/api/v1/deliveries?alert=1")["items"][0]["alerts"] == json!([1, 2]))
@@ -443,27 +454,32 @@ fn users_see_and_silence_only_alerts_in_their_scope_and_silences_survive_a_crash
     });
 
     for path in ["alerts", "deliveries"] {
-        let seen = ask(&of_hq, "GET", path, Value::Null).text();
+        let body = request(&hq_operator, "GET", path, Value::Null).text();
         assert!(
-            !seen.contains("lab") && seen.contains("hq-door") == (path == "alerts"),
-            "{seen}"
+            !body.contains("lab") && body.contains("hq-door") == (path == "alerts"),
+            "{body}"
         );
     }
+
     let two_hours = json!({"duration": "2h"});
-    assert_eq!(ask(&of_hq, "GET", "alerts/2", Value::Null).status, 404);
     assert_eq!(
-        ask(&of_hq, "POST", "alerts/2/silence", two_hours.clone()).status,
+        request(&hq_operator, "GET", "alerts/2", Value::Null).status,
         404
     );
     assert_eq!(
-        ask(&viewer, "POST", "alerts/1/acknowledge", json!({})).status,
+        request(&hq_operator, "POST", "alerts/2/silence", two_hours.clone()).status,
+        404
+    );
+    assert_eq!(
+        request(&viewer, "POST", "alerts/1/acknowledge", json!({})).status,
         403
     );
     assert_eq!(
-        ask(&of_hq, "POST", "alerts/1/silence", two_hours).status,
+        request(&hq_operator, "POST", "alerts/1/silence", two_hours).status,
         200
     );
     assert!(ctl(&node, &["alerts", "ack", "2", "--comment", "on my way"], 0).contains("on my way"));
+
     let first = node.get("/api/v1/alerts?limit=1");
     let second = node.get(&format!(
         "/api/v1/alerts?limit=1&cursor={}",
@@ -474,7 +490,7 @@ fn users_see_and_silence_only_alerts_in_their_scope_and_silences_survive_a_crash
         (&json!(1), None)
     );
 
-    silences_and_acknowledgments_survive_a_crash(&mut node, &of_hq);
+    silences_and_acknowledgments_survive_a_crash(&mut node, &hq_operator);
 }
 
 fn silences_and_acknowledgments_survive_a_crash(node: &mut Node, of_hq: &str) {

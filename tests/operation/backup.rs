@@ -37,11 +37,11 @@ fn back_up(node: &ConfiguredNode) -> String {
 }
 
 pub(super) fn connect(node: &ConfiguredNode) -> Session {
-    let mut door = Session::new("door").durable(3600);
-    assert_eq!(door.try_open(node.listener_address("mqtt")), Some(0));
-    door.subscribe("$aws/commands/things/door/executions/+/request/#", 1);
-    door.subscribe("$aws/things/door/jobs/notify-next", 1);
-    door
+    let mut device = Session::new("door").durable(3600);
+    assert_eq!(device.try_open(node.listener_address("mqtt")), Some(0));
+    device.subscribe("$aws/commands/things/door/executions/+/request/#", 1);
+    device.subscribe("$aws/things/door/jobs/notify-next", 1);
+    device
 }
 
 #[test]
@@ -80,6 +80,7 @@ fn a_restore_names_unfinished_actions_and_holds_them_until_the_hold_is_deleted()
     eventually("the job is queued", || {
         (get(&node, "rollouts/update/status")["counts"]["queued"] == 1).then_some(())
     });
+
     let changes = get(&node, "changes");
     let file = back_up(&node);
     node.send_sigterm();
@@ -91,12 +92,14 @@ fn a_restore_names_unfinished_actions_and_holds_them_until_the_hold_is_deleted()
     for expected in ["revoked", "job update: running", "command old: 1"] {
         assert!(summary.contains(expected), "{summary}");
     }
+
     node.start_again();
     let stale = format!("changes?cursor={}", changes["cursor"].as_str().unwrap());
     assert_eq!(get(&node, &stale)["type"], "/api/problems/cursor-invalid");
-    let mut door = connect(&node);
+
+    let mut device = connect(&node);
     send(&node, "POST", "devices/door/commands", &command("new"));
-    let first = door.message(TEST_TIMEOUT).unwrap().topic;
+    let first = device.message(TEST_TIMEOUT).unwrap().topic;
     assert!(first.contains("/new/request"), "{first}");
     let executions = get(&node, "rollouts/update/executions");
     assert!(executions.to_string().contains("HELD"), "{executions}");
@@ -105,7 +108,7 @@ fn a_restore_names_unfinished_actions_and_holds_them_until_the_hold_is_deleted()
     succeed(&["ctl", "--server", &server, "delete", "setting", "hold"]);
     let mut missing = vec!["/old/request", "/notify-next"];
     while !missing.is_empty() {
-        let topic = door.message(TEST_TIMEOUT).unwrap().topic;
+        let topic = device.message(TEST_TIMEOUT).unwrap().topic;
         missing.retain(|part| !topic.contains(part));
     }
 }

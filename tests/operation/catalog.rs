@@ -127,19 +127,21 @@ fn invalid_resources_are_reported_and_the_rest_are_applied() {
     let text =
         "kind: site\nname: a\nspec: {time_zone: Berlin}\n---\nkind: site\nname: b\nspec: {}\n";
     fs::write(&file, text).unwrap();
-    let partly = ctl(&node, &["apply", "-f", &file]);
+
+    let partial = ctl(&node, &["apply", "-f", &file]);
     assert_eq!(
-        (partly.code, partly.out.as_str()),
+        (partial.code, partial.out.as_str()),
         (Some(2), "site b created\n")
     );
-    let why = "document 1 (site a): unknown time zone";
-    let place = ", in /spec/time_zone";
+    let expected = "document 1 (site a): unknown time zone";
+    let location = ", in /spec/time_zone";
     assert!(
-        partly.error.contains(why) && partly.error.contains(place),
+        partial.error.contains(expected) && partial.error.contains(location),
         "{}",
-        partly.error
+        partial.error
     );
-    for (text, why) in [
+
+    for (text, expected) in [
         (
             "kind: sight\nname: a\nspec: {}",
             "document 1, /kind: unknown kind `sight`",
@@ -153,7 +155,7 @@ fn invalid_resources_are_reported_and_the_rest_are_applied() {
         fs::write(&file, text).unwrap();
         let refused = ctl(&node, &["apply", "-f", &file]);
         assert_eq!(refused.code, Some(2), "{refused:?}");
-        assert!(refused.error.contains(why), "{}", refused.error);
+        assert!(refused.error.contains(expected), "{}", refused.error);
     }
     assert_eq!(ctl(&node, &["get", "things"]).code, Some(2));
 }

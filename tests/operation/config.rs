@@ -196,8 +196,8 @@ fn the_shipped_configuration_is_valid() {
 #[test]
 fn the_configuration_reference_is_up_to_date() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
-    let said = umbel_tests::umbel(&["config", "reference"]);
-    let is_same = said.out == fs::read_to_string(page).unwrap();
+    let outcome = umbel_tests::umbel(&["config", "reference"]);
+    let is_same = outcome.out == fs::read_to_string(page).unwrap();
     assert!(
         is_same,
         "regenerate it: `umbel config reference >docs/configuration.md`"

@@ -53,21 +53,24 @@ fn a_device_registers_polls_and_gets_configuration_changes() {
     let node = start_tls_node();
     create_bootstrap_ca(&node);
     apply(&node, CONFIGURATIONS);
-    let wish = json!({"device_id": "edge-1", "device_type": "jetson_nano"});
-    let body = format!("-H 'Content-Type: application/json' -d '{wish}'");
-    let (status, made) =
+
+    let request = json!({"device_id": "edge-1", "device_type": "jetson_nano"});
+    let body = format!("-H 'Content-Type: application/json' -d '{request}'");
+    let (status, response) =
         request_with_certificate(&node, "factory/batch-7", "/api/v1/devices/register", &body);
-    assert_eq!(status, 201, "{made}");
-    let config = &made["config"];
+    assert_eq!(status, 201, "{response}");
+
+    let config = &response["config"];
     assert_eq!(config["recognition"]["confidence_threshold"], 0.8);
     assert_eq!(config["reporting"]["heartbeat_interval_seconds"], 30);
     assert_eq!(config["config_version"], "v2.2");
-    let address = made["broker_endpoints"]["config"].as_str().unwrap();
+    let address = response["broker_endpoints"]["config"].as_str().unwrap();
     assert!(
         address.ends_with("/api/v1/devices/edge-1/config"),
         "{address}"
     );
-    let certificate = made["certificate"]["device_cert"].as_str().unwrap();
+
+    let certificate = response["certificate"]["device_cert"].as_str().unwrap();
     shell_ok(
         &node,
         &format!(
@@ -76,10 +79,10 @@ fn a_device_registers_polls_and_gets_configuration_changes() {
     );
 
     let path = "/api/v1/devices/edge-1/config";
-    let has = |version: &str| {
+    let poll = |version: &str| {
         request_with_certificate(&node, "edge-1", &format!("{path}?version={version}"), "")
     };
-    assert_eq!(has("v2.2").0, 304);
+    assert_eq!(poll("v2.2").0, 304);
     let device = node.http("GET", "/api/v1/devices/edge-1", &[], b"").json();
     assert_eq!(device["config_version"], 2_000_002);
     let (status, _) =
@@ -89,20 +92,25 @@ fn a_device_registers_polls_and_gets_configuration_changes() {
     let next = CONFIGURATIONS.trim_end().to_owned()
         + "\n    v2.10: {recognition: {confidence_threshold: 0.9}}\n";
     apply(&node, &next);
-    let (status, newer) = has("v2.2");
+    let (status, newer) = poll("v2.2");
     assert_eq!((status, &newer["config_version"]), (200, &json!("v2.10")));
-    assert_eq!(has("v2.10").0, 304);
-    let shown = shell_ok(&node, "umbel ctl config edge-1");
-    assert!(shown.contains("recognition v2.10"), "{shown}");
+    assert_eq!(poll("v2.10").0, 304);
+
+    let device_config = shell_ok(&node, "umbel ctl config edge-1");
+    assert!(
+        device_config.contains("recognition v2.10"),
+        "{device_config}"
+    );
     let diff = shell_ok(&node, "umbel ctl config diff recognition v2.2 v2.10");
     assert!(diff.contains("-  confidence_threshold: 0.8"), "{diff}");
-    shell_ok(&node, "umbel ctl config activate recognition v2.2");
-    let (status, older) = has("v2.10");
-    assert_eq!((status, &older["config_version"]), (200, &json!("v2.2")));
-    let counted = shell_ok(&node, "umbel ctl config");
-    assert!(counted.contains("pending"), "{counted}");
 
-    for (wrong, cause) in [
+    shell_ok(&node, "umbel ctl config activate recognition v2.2");
+    let (status, older) = poll("v2.10");
+    assert_eq!((status, &older["config_version"]), (200, &json!("v2.2")));
+    let summary = shell_ok(&node, "umbel ctl config");
+    assert!(summary.contains("pending"), "{summary}");
+
+    for (invalid, cause) in [
         (next.replace("0.8", "0.7"), "a version cannot be changed"),
         (next.replace("0.9", "9"), "at most 1"),
         (
@@ -111,8 +119,8 @@ fn a_device_registers_polls_and_gets_configuration_changes() {
         ),
     ] {
         // Use a new version, so that a conflict with the existing one cannot cause the error.
-        let wrong = wrong.replace("v2.10", "v2.11");
-        std::fs::write(node.folder().join("wrong.yaml"), wrong).unwrap();
+        let invalid = invalid.replace("v2.10", "v2.11");
+        std::fs::write(node.folder().join("wrong.yaml"), invalid).unwrap();
         let refused = shell(&node, "umbel ctl apply -f wrong.yaml");
         assert_ne!(refused.code, Some(0));
         assert!(refused.error.contains(cause), "{refused:?}");

@@ -43,18 +43,20 @@ fn a_device_registers_with_one_command_and_renews_with_another() {
     )
     .unwrap();
     let command = register("cam-1") + " --type camera --site hq --zone door --facts facts.json";
-    let brought = shell_ok(&node, &command);
+    let output = shell_ok(&node, &command);
     assert_eq!(
-        steps(&brought),
+        steps(&output),
         ["key", "connected", "certificate", "stored"],
-        "{brought}"
+        "{output}"
     );
     assert_connects(&node, "cam-1");
+
     let file = |name: &str| node.folder().join("cam-1").join(name);
     for name in ["certs/device.key", "config/device_config.json"] {
         let mode = fs::metadata(file(name)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600, "{name}");
     }
+
     let device = node.http("GET", "/api/v1/devices/cam-1", &[], b"").json();
     assert_eq!(
         (&device["type"], &device["site"]),
@@ -63,20 +65,26 @@ fn a_device_registers_with_one_command_and_renews_with_another() {
     let facts = "/api/v1/devices/cam-1/shadows/registration";
     let facts = node.http("GET", facts, &[], b"").json();
     assert_eq!(facts["reported"]["firmware_version"], "2.1");
-    let told: Value =
+
+    let device_config: Value =
         serde_json::from_slice(&fs::read(file("config/device_config.json")).unwrap()).unwrap();
-    let config = told["broker_endpoints"]["config"].as_str().unwrap();
-    assert!(config.ends_with("/cam-1/config"), "{told}");
+    let config = device_config["broker_endpoints"]["config"]
+        .as_str()
+        .unwrap();
+    assert!(config.ends_with("/cam-1/config"), "{device_config}");
     // The returned endpoint URL works as is.
-    let asked = format!(
+    let curl = format!(
         "curl -sS -o /dev/null -w '%{{http_code}}' --cacert cam-1/certs/ca_chain.pem --cert cam-1/certs/device.pem \
          --key cam-1/certs/device.key {}",
-        told["broker_endpoints"]["device"].as_str().unwrap()
+        device_config["broker_endpoints"]["device"]
+            .as_str()
+            .unwrap()
     );
-    assert_eq!(shell_ok(&node, &asked), "200");
+    assert_eq!(shell_ok(&node, &curl), "200");
 
-    let again = shell_ok(&node, &register("cam-1"));
-    assert!(again.contains("registered already"), "{again}");
+    let repeated = shell_ok(&node, &register("cam-1"));
+    assert!(repeated.contains("registered already"), "{repeated}");
+
     let pem = || fs::read_to_string(file("certs/device.pem")).unwrap();
     let first = pem();
     let early = shell_ok(&node, "umbel device --dir cam-1 renew");
@@ -84,6 +92,7 @@ fn a_device_registers_with_one_command_and_renews_with_another() {
         early.contains("renewal is due at") && pem() == first,
         "{early}"
     );
+
     // Eight months later, by the clock of the device.
     shell_ok(
         &node,
@@ -167,26 +176,27 @@ fn device_errors_tell_the_technician_what_to_do() {
         &node,
         "umbel ca --dir other init; umbel ca --dir other issue batch-8 --out other",
     );
-    let of_other = "--cert other/batch-8.pem --key other/batch-8.key";
-    let ours = "--cert factory/batch-7.pem --key factory/batch-7.key";
-    for (arguments, code, told) in [
+
+    let foreign_identity = "--cert other/batch-8.pem --key other/batch-8.key";
+    let own_identity = "--cert factory/batch-7.pem --key factory/batch-7.key";
+    for (arguments, code, expected) in [
         (
-            format!("--server https://localhost:1 --ca ca/ca.pem {ours}"),
+            format!("--server https://localhost:1 --ca ca/ca.pem {own_identity}"),
             1,
             "firewall",
         ),
         (
-            format!("--server https://no-such-host.invalid --ca ca/ca.pem {ours}"),
+            format!("--server https://no-such-host.invalid --ca ca/ca.pem {own_identity}"),
             1,
             "on the network?",
         ),
         (
-            format!("--server $API --ca other/ca.pem {ours}"),
+            format!("--server $API --ca other/ca.pem {own_identity}"),
             2,
             "--ca FILE",
         ),
         (
-            format!("--server $API --ca ca/ca.pem {of_other}"),
+            format!("--server $API --ca ca/ca.pem {foreign_identity}"),
             2,
             "--bootstrap",
         ),
@@ -201,7 +211,7 @@ fn device_errors_tell_the_technician_what_to_do() {
             "",
         ),
         (
-            format!("--server http://localhost {ours}"),
+            format!("--server http://localhost {own_identity}"),
             2,
             "https://HOST:PORT",
         ),
@@ -211,16 +221,20 @@ fn device_errors_tell_the_technician_what_to_do() {
             &format!("umbel device --dir new register cam-1 {arguments}"),
         );
         assert_eq!(refused.code, Some(code), "{arguments}: {refused:?}");
-        assert!(refused.error.contains(told), "{arguments}: {refused:?}");
+        assert!(refused.error.contains(expected), "{arguments}: {refused:?}");
     }
+
     let early = shell(
         &node,
         &format!("{} {}", faketime_prefix("-40y"), register("cam-1")),
     );
     assert!(early.error.contains("set the clock"), "{early:?}");
-    let nobody = shell(&node, "umbel device --dir nobody renew");
-    assert_eq!(nobody.code, Some(3), "{nobody:?}");
-    assert!(nobody.error.contains("umbel device register"), "{nobody:?}");
+    let unregistered = shell(&node, "umbel device --dir nobody renew");
+    assert_eq!(unregistered.code, Some(3), "{unregistered:?}");
+    assert!(
+        unregistered.error.contains("umbel device register"),
+        "{unregistered:?}"
+    );
 
     shell_ok(&node, &register("cam-1"));
     let other = register("cam-2").replace("--dir cam-2", "--dir cam-1");

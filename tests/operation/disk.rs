@@ -157,12 +157,13 @@ fn a_node_starting_on_a_full_disk_waits_can_be_stopped_and_keeps_its_state() {
     assert_eq!(patch(&node, 7).0, 200);
     node.send_sigterm();
     assert_eq!(node.wait_for_exit(), Some(0));
+
     disk.fill().unwrap();
-    for start in 1..=3 {
+    for attempt in 1..=3 {
         node.launch_again();
         eventually("the node logs why it waits", || {
-            let said = node.log().matches("does not start yet").count();
-            (said == start).then_some(())
+            let notices = node.log().matches("does not start yet").count();
+            (notices == attempt).then_some(())
         });
         assert_reports_full_disk(&node);
         node.send_sigterm();
@@ -170,6 +171,7 @@ fn a_node_starting_on_a_full_disk_waits_can_be_stopped_and_keeps_its_state() {
     }
     let damaged = disk.path().join("data/state/damaged-1");
     assert!(!damaged.exists(), "intact state was moved aside as damaged");
+
     disk.make_room().unwrap();
     node.start_again();
     let shadow = node.http("GET", "/api/v1/devices/lamp/shadows/$classic", &[], b"");
@@ -187,17 +189,19 @@ fn a_restore_succeeds_on_a_new_disk_and_reports_a_full_one() {
     let server = node.server();
     let saved = umbel(&["backup", "--server", &server, "--out", &backup]);
     assert_eq!(saved.code, Some(0), "{}", saved.error);
+
     disk.fill().unwrap();
     let second = format!("{backup}.second");
     let refused = umbel(&["backup", "--server", &server, "--out", &second]);
     assert_eq!(refused.code, Some(1), "{}", refused.out);
-    for told in [
+    for expected in [
         "no backup was made",
         "the disk is full",
         "umbel ctl node list",
     ] {
-        assert!(refused.error.contains(told), "{}", refused.error);
+        assert!(refused.error.contains(expected), "{}", refused.error);
     }
+
     disk.make_room().unwrap();
     node.send_sigterm();
     assert_eq!(node.wait_for_exit(), Some(0));
@@ -219,13 +223,14 @@ fn a_restore_succeeds_on_a_new_disk_and_reports_a_full_one() {
     fs::remove_dir(data).expect("the failed restore left no files");
     let damaged = format!("{backup}.damaged");
     let mut bytes = fs::read(&backup).unwrap();
-    let end = bytes.len() - 20;
-    bytes[end] ^= 1;
+    let offset = bytes.len() - 20;
+    bytes[offset] ^= 1;
     fs::write(&damaged, bytes).unwrap();
+
     assert_eq!(restore(&damaged).code, Some(1));
-    let left = fs::read_dir(disk.path()).unwrap();
-    let left: Vec<_> = left.map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(left, ["lost+found"]);
+    let leftovers = fs::read_dir(disk.path()).unwrap();
+    let leftovers: Vec<_> = leftovers.map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(leftovers, ["lost+found"]);
 
     let restored = restore(&backup);
     assert_eq!(restored.code, Some(0), "{}", restored.error);

@@ -64,13 +64,13 @@ fn start() -> (ConfiguredNode, Session) {
     put(&node, "devices/door", &json!({"type": "Door"}));
 
     let ca = node.folder().join("ca");
-    let mut door = Session::new("door").with_certificate(
+    let mut device = Session::new("door").with_certificate(
         &ca.join("ca.pem"),
         &ca.join("door.pem"),
         &ca.join("door.key"),
     );
-    assert_eq!(door.try_open(node.listener_address("mqtts")), Some(0));
-    (node, door)
+    assert_eq!(device.try_open(node.listener_address("mqtts")), Some(0));
+    (node, device)
 }
 
 fn receive(session: &mut Session) -> Value {
@@ -79,15 +79,16 @@ fn receive(session: &mut Session) -> Value {
 
 #[test]
 fn a_signed_url_works_on_each_listener_with_any_certificate_and_outside_the_rate_limit() {
-    let (node, mut door) = start();
-    door.subscribe("$aws/things/door/jobs/notify-next", 1);
+    let (node, mut device) = start();
+    device.subscribe("$aws/things/door/jobs/notify-next", 1);
     let action = json!({"firmware": {"artifact": "v2", "download_origin": "https://fleet"}});
     put(
         &node,
         "rollouts/r",
         &json!({"spec": {"targets": {"devices": ["door"]}, "action": action}}),
     );
-    let job = receive(&mut door);
+
+    let job = receive(&mut device);
     let url = job["execution"]["jobDocument"]["url"].as_str().unwrap();
     let path = url.replace("https://fleet/api/v1/", "") + "&attempt=1";
     let (prefix, signature) = url.split_once("&signature=").unwrap();
@@ -106,6 +107,7 @@ fn a_signed_url_works_on_each_listener_with_any_certificate_and_outside_the_rate
             Some(&identity),
         )
     };
+
     for listener in ["api", "shared"] {
         let get = |path: &str| client(listener, foreign.path()).call("GET", path, &Value::Null);
         for _ in 0..10 {
@@ -135,13 +137,13 @@ fn a_signed_url_works_on_each_listener_with_any_certificate_and_outside_the_rate
 
 #[test]
 fn a_stream_serves_only_the_device_types_of_its_artifact() {
-    let (node, mut door) = start();
+    let (node, mut device) = start();
     let mut request = |operation: &str, block: u32| {
-        door.publish(
+        device.publish(
             &format!("$aws/things/door/streams/v2/{operation}/json"),
             &json!({"f": 0, "l": 256, "n": 1, "o": block}).to_string(),
         );
-        receive(&mut door)
+        receive(&mut device)
     };
     assert_eq!(request("get", 0)["l"], 256);
 

@@ -364,45 +364,50 @@ fn bulk_issuance_reports_a_result_for_each_row() {
            | openssl base64 -A > cam-3.b64
          printf 'id,csr\ncam-1\ncam 2\n,%s\n' $(cat cam-3.b64) | iconv -t UTF-16 > new.csv",
     );
+
     let issue = "umbel ca issue --from new.csv --out new";
-    let rows = |asked: &Outcome| -> Vec<Value> {
-        let lines = asked.out.lines().map(serde_json::from_str);
+    let rows = |outcome: &Outcome| -> Vec<Value> {
+        let lines = outcome.out.lines().map(serde_json::from_str);
         lines.collect::<Result<_, _>>().unwrap()
     };
-    let said = |rows: &[Value]| -> Vec<_> {
-        let said = rows
+    let statuses = |rows: &[Value]| -> Vec<_> {
+        let statuses = rows
             .iter()
             .map(|row| format!("{} {}", row["line"], row["status"]));
-        said.map(|row| row.replace('"', "")).collect()
+        statuses.map(|row| row.replace('"', "")).collect()
     };
-    let dry = shell(&node, &format!("{issue} --dry-run"));
+
+    let dry_run = shell(&node, &format!("{issue} --dry-run"));
     assert_eq!(
-        said(&rows(&dry)),
+        statuses(&rows(&dry_run)),
         ["2 valid", "3 refused", "4 valid"],
-        "{dry:?}"
+        "{dry_run:?}"
     );
     assert!(!node.folder().join("new").exists());
+
     let issued = shell(&node, issue);
     assert_eq!(issued.code, Some(1), "one row is rejected: {issued:?}");
     assert_eq!(
-        said(&rows(&issued)),
+        statuses(&rows(&issued)),
         ["2 issued", "3 refused", "4 issued"],
         "{issued:?}"
     );
+
     fs::copy(
         node.folder().join("cam-3.key"),
         node.folder().join("new/cam-3.key"),
     )
     .unwrap();
     for device in ["cam-1", "cam-3"] {
-        let entered = publish(&node, device, &format!("new/{device}"));
-        assert_eq!(entered.code, Some(0), "{entered:?}");
+        let published = publish(&node, device, &format!("new/{device}"));
+        assert_eq!(published.code, Some(0), "{published:?}");
     }
-    let again = shell(&node, issue);
+
+    let repeated = shell(&node, issue);
     assert_eq!(
-        said(&rows(&again)),
+        statuses(&rows(&repeated)),
         ["2 exists", "3 refused", "4 exists"],
-        "{again:?}"
+        "{repeated:?}"
     );
 }
 
@@ -453,12 +458,13 @@ fn a_renewed_shared_certificate_stays_active_and_passes_on_its_policies() {
 fn a_revoked_bootstrap_certificate_cannot_enroll() {
     let node = start_tls_node();
     create_bootstrap_ca(&node);
-    let wish = |name: &str| json!({ "device_id": name, "device_type": "camera", "location": {} });
-    let (status, answer) = register(&node, "factory/batch-7", &wish("before"));
-    assert_eq!(status, 201, "{answer}");
+    let request =
+        |name: &str| json!({ "device_id": name, "device_type": "camera", "location": {} });
+    let (status, response) = register(&node, "factory/batch-7", &request("before"));
+    assert_eq!(status, 201, "{response}");
     shell_ok(&node, "umbel ctl certificate revoke factory/batch-7.pem");
-    let (status, answer) = register(&node, "factory/batch-7", &wish("after"));
-    assert_eq!(status, 401, "{answer}");
+    let (status, response) = register(&node, "factory/batch-7", &request("after"));
+    assert_eq!(status, 401, "{response}");
 }
 
 /// A certificate's status holds whatever happens to its record, and the device's audit log shows
@@ -469,29 +475,32 @@ fn a_revocation_survives_changes_to_the_certificate_record() {
     let node = start_tls_node();
     create_bootstrap_ca(&node);
     for device in ["cam-1", "cam-2"] {
-        let (status, answer) = register(&node, "factory/batch-7", &json!({"device_id": device}));
-        assert_eq!(status, 201, "{answer}");
-        save_certificate(node.folder(), device, &answer, "factory/batch-7.key");
+        let (status, response) = register(&node, "factory/batch-7", &json!({"device_id": device}));
+        assert_eq!(status, 201, "{response}");
+        save_certificate(node.folder(), device, &response, "factory/batch-7.key");
     }
+
     shell_ok(&node, "umbel ctl certificate revoke cam-1.pem");
     assert_ne!(publish(&node, "cam-1", "cam-1").code, Some(0));
+
     let id = shell_ok(
         &node,
         "openssl x509 -in cam-1.pem -outform DER | sha256sum | cut -d' ' -f1",
     );
     let path = format!("/api/v1/certificates/{}", id.trim());
     assert_eq!(node.http("DELETE", &path, &[], b"").status, 204);
+
     let json_type = [("content-type", "application/json")];
     let pem = |file: &str| fs::read_to_string(node.folder().join(file)).unwrap();
     let body = json!({"pem": pem("cam-1.pem")}).to_string();
-    let again = node.http("POST", "/api/v1/certificates", &json_type, body.as_bytes());
-    assert_eq!(again.json()["status"], "revoked");
+    let reimported = node.http("POST", "/api/v1/certificates", &json_type, body.as_bytes());
+    assert_eq!(reimported.json()["status"], "revoked");
     assert_ne!(publish(&node, "cam-1", "cam-1").code, Some(0));
 
-    let authority = shell(&node, "umbel ctl certificate revoke ca/ca.pem");
+    let ca_revocation = shell(&node, "umbel ctl certificate revoke ca/ca.pem");
     assert!(
-        authority.error.contains("a CA certificate"),
-        "{authority:?}"
+        ca_revocation.error.contains("a CA certificate"),
+        "{ca_revocation:?}"
     );
 
     // Updating a device's location must not reopen its enrollment.
@@ -505,14 +514,19 @@ fn a_revocation_survives_changes_to_the_certificate_record() {
     let (status, _) = register(&node, "factory/batch-7", &json!({"device_id": "cam-2"}));
     assert_eq!(status, 409);
 
-    let told = shell_ok(&node, "umbel ctl audit --device cam-1 -o json");
-    let told: Value = serde_json::from_str(&told).unwrap();
-    let all = told["items"].as_array().unwrap();
-    let by = |verb: &str| {
-        all.iter()
-            .find(|one| one["verb"] == verb)
-            .map(|one| &one["by"])
+    let audit = shell_ok(&node, "umbel ctl audit --device cam-1 -o json");
+    let audit: Value = serde_json::from_str(&audit).unwrap();
+    let entries = audit["items"].as_array().unwrap();
+    let actor_of = |verb: &str| {
+        entries
+            .iter()
+            .find(|entry| entry["verb"] == verb)
+            .map(|entry| &entry["by"])
     };
-    assert_eq!(by("enrol"), Some(&json!("bootstrap:batch-7")), "{told}");
-    assert!(by("revoke").is_some(), "{told}");
+    assert_eq!(
+        actor_of("enrol"),
+        Some(&json!("bootstrap:batch-7")),
+        "{audit}"
+    );
+    assert!(actor_of("revoke").is_some(), "{audit}");
 }

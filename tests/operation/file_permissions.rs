@@ -53,19 +53,21 @@ fn loose_permissions_are_fixed_at_startup_and_logged_once() {
     let mut first = ConfiguredNode::start(LISTENER_CONFIG, |_| ());
     first.send_sigterm();
     assert_eq!(first.wait_for_exit(), Some(0));
-    let left = first.folder().join("data");
+
+    let old_data = first.folder().join("data");
     let node = ConfiguredNode::start(LISTENER_CONFIG, |folder| {
         let data = folder.join("data");
-        fs::rename(&left, &data).unwrap();
+        fs::rename(&old_data, &data).unwrap();
         for path in list_recursively(&data) {
             let mode = if path.is_dir() { 0o755 } else { 0o644 };
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         }
     });
+
     assert_eq!(open_to_others(&node.folder().join("data")), NOTHING);
     let log = node.log();
-    let told = log.lines().filter(|line| line.contains("private now"));
-    assert_eq!(told.count(), 1, "{log}");
+    let notices = log.lines().filter(|line| line.contains("private now"));
+    assert_eq!(notices.count(), 1, "{log}");
 }
 
 #[test]

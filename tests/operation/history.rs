@@ -276,18 +276,21 @@ fn the_timeline_and_past_presence_work_with_clickhouse() {
 }
 
 fn check_timeline(node: &Node) {
-    let doors = json!({ "topics": ["doors/{device}"], "event": { "kind_pointer": "/type" } });
-    send(node, "PUT", "streams/doors", &json!({ "spec": doors }));
+    let stream = json!({ "topics": ["doors/{device}"], "event": { "kind_pointer": "/type" } });
+    send(node, "PUT", "streams/doors", &json!({ "spec": stream }));
     let timeline = |count| wait_for_entries(node, "devices/door/timeline", "items", count);
+
     send(node, "PUT", "devices/door", &json!({ "site": "hq" }));
-    let mut door = connect(node, "door");
+    let mut device = connect(node, "door");
     let _lamp = connect(node, "lamp");
-    door.publish("doors/door", r#"{"type":"opened"}"#);
+    device.publish("doors/door", r#"{"type":"opened"}"#);
     timeline(3);
+
     let online = now(node);
     eventually("the clock advances", || (now(node) > online).then_some(()));
-    door.disconnect();
+    device.disconnect();
     let offline = millis(&timeline(4)[0]["at"]);
+
     send(
         node,
         "POST",
@@ -301,7 +304,8 @@ fn check_timeline(node: &Node) {
         "devices/door",
         &json!({ "site": "hq", "region": "eu" }),
     );
-    let _door = connect(node, "door");
+    let _device = connect(node, "door");
+
     let entries = eventually("the device is online again", || {
         let entries = get(node, "devices/door/timeline")["items"]
             .as_array()?
@@ -325,9 +329,13 @@ fn check_timeline(node: &Node) {
         "online: CONNECTED",
     ];
     assert_eq!(summaries[..7], expected);
+
     let (mut paged, mut cursor) = (Vec::new(), Some(String::new()));
-    while let Some(more) = cursor {
-        let page = get(node, &format!("devices/door/timeline?limit=2{more}"));
+    while let Some(cursor_param) = cursor {
+        let page = get(
+            node,
+            &format!("devices/door/timeline?limit=2{cursor_param}"),
+        );
         paged.extend(page["items"].as_array().unwrap().clone());
         cursor = page["next"].as_str().map(|next| format!("&cursor={next}"));
     }

@@ -86,8 +86,8 @@ fn start_with_all_listeners() -> (ConfiguredNode, String) {
 
 /// Publishes with QoS 1 over MQTT 5, which reports rejections. Success is exit code 0 without a
 /// warning.
-fn publish(door: SocketAddr, client: &str, topic: &str, more: &[&str]) -> Outcome {
-    let port = door.port().to_string();
+fn publish(address: SocketAddr, client: &str, topic: &str, arguments: &[&str]) -> Outcome {
+    let port = address.port().to_string();
     let mut command = Command::new("mosquitto_pub");
     command
         .args([
@@ -103,7 +103,7 @@ fn publish(door: SocketAddr, client: &str, topic: &str, more: &[&str]) -> Outcom
             &port,
         ])
         .args(["-i", client, "-t", topic])
-        .args(more);
+        .args(arguments);
     outcome(&mut command, "")
 }
 
@@ -131,13 +131,13 @@ fn assert_allowed(done: &Outcome, what: &str) {
     );
 }
 
-fn assert_denied(done: &Outcome, what: &str) {
-    let told = done.error.contains(" authori")
-        || done.error.contains("denied")
-        || done.error.contains("ad user");
+fn assert_denied(outcome: &Outcome, action: &str) {
+    let is_denied = outcome.error.contains(" authori")
+        || outcome.error.contains("denied")
+        || outcome.error.contains("ad user");
     assert!(
-        done.code != Some(0) || told,
-        "{what} should be refused: {done:?}"
+        outcome.code != Some(0) || is_denied,
+        "{action} should be refused: {outcome:?}"
     );
 }
 

@@ -27,36 +27,37 @@ fn every_enrollment_method_signs_every_key_type() {
     create_bootstrap_ca(&node);
     fs::write(node.folder().join("lamps.yaml"), TEMPLATE).unwrap();
     shell_ok(&node, "umbel ctl apply -f lamps.yaml");
+
     for (kind, key) in KEYS {
-        let asked = |door: &str| {
-            let device = format!("{kind}-{door}");
+        let create_csr = |method: &str| {
+            let device = format!("{kind}-{method}");
             shell_ok(
                 &node,
                 &format!(
                     "openssl req -new -newkey {key} -nodes -keyout {device}.key -subj /CN={device} -out {device}.csr 2>&1"
                 ),
             );
-            let request = fs::read_to_string(node.folder().join(format!("{device}.csr")));
-            (device, request.unwrap())
+            let csr = fs::read_to_string(node.folder().join(format!("{device}.csr")));
+            (device, csr.unwrap())
         };
-        let enters = |device: &str, pair: &str| {
-            let entered = publish(&node, device, pair);
-            assert_eq!(entered.code, Some(0), "{device}: {entered:?}");
+        let assert_connects = |device: &str, stem: &str| {
+            let published = publish(&node, device, stem);
+            assert_eq!(published.code, Some(0), "{device}: {published:?}");
         };
 
-        let (device, request) = asked("register");
-        let wish = json!({ "device_id": device, "csr": request });
-        let (status, given) = register(&node, "factory/batch-7", &wish);
-        assert_eq!(status, 201, "{given}");
+        let (device, csr) = create_csr("register");
+        let body = json!({ "device_id": device, "csr": csr });
+        let (status, response) = register(&node, "factory/batch-7", &body);
+        assert_eq!(status, 201, "{response}");
         fs::copy(
             node.folder().join(format!("{device}.key")),
             node.folder().join("kept.key"),
         )
         .unwrap();
-        save_certificate(node.folder(), &device, &given, "kept.key");
-        enters(&device, &device);
+        save_certificate(node.folder(), &device, &response, "kept.key");
+        assert_connects(&device, &device);
 
-        let (device, _) = asked("est");
+        let (device, _) = create_csr("est");
         shell_ok(
             &node,
             &format!(
@@ -67,27 +68,27 @@ fn every_enrollment_method_signs_every_key_type() {
                    | openssl pkcs7 -inform DER -print_certs -out {device}.pem"
             ),
         );
-        enters(&device, &device);
+        assert_connects(&device, &device);
 
-        let (device, _) = asked("sign");
+        let (device, _) = create_csr("sign");
         shell_ok(
             &node,
             &format!("umbel ca --dir ca sign {device} --csr {device}.csr --out ."),
         );
-        enters(&device, &device);
+        assert_connects(&device, &device);
 
-        let (pair, request) = asked("claim");
-        let wish = json!({ "certificateSigningRequest": request });
+        let (stem, csr) = create_csr("claim");
+        let body = json!({ "certificateSigningRequest": csr });
         let created = claim_response(
             &node,
             "certificates/create-from-csr/json",
-            &wish,
+            &body,
             "accepted",
         );
         let pem = created["certificatePem"].as_str().unwrap();
-        fs::write(node.folder().join(format!("{pair}.pem")), pem).unwrap();
-        let named = claim_response(&node, REGISTER, &registration(&created, kind), "accepted");
-        enters(named["thingName"].as_str().unwrap(), &pair);
+        fs::write(node.folder().join(format!("{stem}.pem")), pem).unwrap();
+        let registered = claim_response(&node, REGISTER, &registration(&created, kind), "accepted");
+        assert_connects(registered["thingName"].as_str().unwrap(), &stem);
     }
 }
 

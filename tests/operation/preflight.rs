@@ -70,58 +70,63 @@ impl ConfigFixture {
 
 #[test]
 fn config_check_rejects_everything_that_startup_rejects() {
-    let site = ConfigFixture::new();
-    site.assert_valid("as it is");
-    let config = site.config("server.key");
+    let fixture = ConfigFixture::new();
+    fixture.assert_valid("as it is");
+    let config = fixture.config("server.key");
 
-    site.write("umbel.toml", b"");
-    site.assert_rejected("no [[listener]]");
-    site.write("umbel.toml", site.config("ca.key").as_bytes());
-    site.assert_rejected("is not the key of the certificate");
-    let door = "[[listener]]\nname = \"a\"\nkind = \"tcp\"\nbind = \"127.0.0.1:PORT\"\nidentity = \"client-id\"\n";
+    fixture.write("umbel.toml", b"");
+    fixture.assert_rejected("no [[listener]]");
+    fixture.write("umbel.toml", fixture.config("ca.key").as_bytes());
+    fixture.assert_rejected("is not the key of the certificate");
+
+    let listener = "[[listener]]\nname = \"a\"\nkind = \"tcp\"\nbind = \"127.0.0.1:PORT\"\nidentity = \"client-id\"\n";
     let (first, second) = (
-        door.replace("PORT", "41999"),
-        door.replace("PORT", "41999").replace("\"a\"", "\"b\""),
+        listener.replace("PORT", "41999"),
+        listener.replace("PORT", "41999").replace("\"a\"", "\"b\""),
     );
-    site.write("umbel.toml", format!("{config}{first}{second}").as_bytes());
-    site.assert_rejected("listener `a` listens at 127.0.0.1:41999");
+    fixture.write("umbel.toml", format!("{config}{first}{second}").as_bytes());
+    fixture.assert_rejected("listener `a` listens at 127.0.0.1:41999");
+
     // An address from the documentation range, which no machine has.
-    let elsewhere = config.replace(
+    let foreign_bind = config.replace(
         "kind = \"tls\"\nbind = \"127.0.0.1",
         "kind = \"tls\"\nbind = \"192.0.2.1",
     );
-    site.write("umbel.toml", elsewhere.as_bytes());
-    site.assert_rejected("192.0.2.1:0");
+    fixture.write("umbel.toml", foreign_bind.as_bytes());
+    fixture.assert_rejected("192.0.2.1:0");
+
     let other = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = other.local_addr().unwrap().to_string();
-    site.write(
+    fixture.write(
         "umbel.toml",
         config
             .replace("127.0.0.1:0", &taken)
             .replacen(&taken, "127.0.0.1:0", 1)
             .as_bytes(),
     );
-    site.assert_rejected(&taken);
-    let below_a_file = config.replace("/data\"", "/ca/ca.pem/data\"");
-    site.write("umbel.toml", below_a_file.as_bytes());
-    site.assert_rejected("ca.pem");
+    fixture.assert_rejected(&taken);
 
-    site.write("umbel.toml", config.as_bytes());
-    let read = |name: &str| fs::read(site.path(name)).unwrap();
+    let below_a_file = config.replace("/data\"", "/ca/ca.pem/data\"");
+    fixture.write("umbel.toml", below_a_file.as_bytes());
+    fixture.assert_rejected("ca.pem");
+
+    fixture.write("umbel.toml", config.as_bytes());
+    let read = |name: &str| fs::read(fixture.path(name)).unwrap();
     let (server, key) = (read("ca/server.pem"), read("ca/server.key"));
-    site.write(
+    fixture.write(
         "ca/server.pem",
         &[read("ca/ca.pem"), server.clone()].concat(),
     );
-    site.assert_rejected("the server's certificate has to come first");
-    site.write("ca/server.pem", &[server, read("ca/ca.pem")].concat());
-    site.assert_valid("a chain in its order");
-    site.write("ca/server.key", &[0x30, 0x82, 1, 0]);
-    site.assert_rejected("not PEM");
-    site.write("ca/server.key", &read("ca/ca.pem"));
-    site.assert_rejected("no private key");
-    site.write("ca/server.key", &key);
-    site.assert_valid("as it was");
+    fixture.assert_rejected("the server's certificate has to come first");
+    fixture.write("ca/server.pem", &[server, read("ca/ca.pem")].concat());
+    fixture.assert_valid("a chain in its order");
+
+    fixture.write("ca/server.key", &[0x30, 0x82, 1, 0]);
+    fixture.assert_rejected("not PEM");
+    fixture.write("ca/server.key", &read("ca/ca.pem"));
+    fixture.assert_rejected("no private key");
+    fixture.write("ca/server.key", &key);
+    fixture.assert_valid("as it was");
 }
 
 /// Gossip uses a separate UDP port.
@@ -309,10 +314,10 @@ fn a_failed_write_to_stdout_is_an_error() {
     let full = || fs::File::options().write(true).open("/dev/full").unwrap();
     for arguments in [&["config", "reference"][..], &["config", "show"]] {
         let mut command = Command::new(program("umbel"));
-        let ended = command.args(arguments).stdout(full()).output().unwrap();
-        assert_eq!(ended.status.code(), Some(1), "{arguments:?}");
-        let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-        assert!(said.contains("No space left on device"), "{said}");
+        let output = command.args(arguments).stdout(full()).output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{arguments:?}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(stderr.contains("No space left on device"), "{stderr}");
     }
 }
 

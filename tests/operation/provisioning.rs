@@ -79,13 +79,16 @@ pub(super) fn register(created: &Value, serial: &str) -> Value {
 fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
     let node = start_tls_node();
     create_bootstrap_ca(&node);
-    let nothing = claim_response(&node, CREATE, &json!({}), "rejected");
-    assert_eq!(nothing["errorCode"], "ResourceNotFound", "{nothing}");
+    let no_template = claim_response(&node, CREATE, &json!({}), "rejected");
+    assert_eq!(
+        no_template["errorCode"], "ResourceNotFound",
+        "{no_template}"
+    );
     fs::write(node.folder().join("lamps.yaml"), TEMPLATE).unwrap();
     shell_ok(&node, "umbel ctl apply -f lamps.yaml");
 
     let created = claim_response(&node, CREATE, &json!({}), "accepted");
-    let text = |member: &str| created[member].as_str().unwrap().to_owned();
+    let text = |field: &str| created[field].as_str().unwrap().to_owned();
     assert_eq!(text("certificateId").len(), 64);
     fs::write(node.folder().join("lamp-1.pem"), text("certificatePem")).unwrap();
     fs::write(node.folder().join("lamp-1.key"), text("privateKey")).unwrap();
@@ -99,15 +102,17 @@ fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
     let missing = json!({ "certificateOwnershipToken": created["certificateOwnershipToken"] });
     let missing = claim_response(&node, REGISTER, &missing, "rejected");
     assert_eq!(missing["errorCode"], "InvalidParameters", "{missing}");
-    let wish = register(&created, "1");
+
+    let request = register(&created, "1");
     // A device retries if the response was lost.
     for _ in 0..2 {
-        let registered = claim_response(&node, REGISTER, &wish, "accepted");
+        let registered = claim_response(&node, REGISTER, &request, "accepted");
         assert_eq!(registered["thingName"], "lamp-1");
         assert_eq!(registered["deviceConfiguration"]["Greeting"], "hello 1");
     }
-    let entered = publish(&node, "lamp-1", "lamp-1");
-    assert_eq!(entered.code, Some(0), "{entered:?}");
+    let published = publish(&node, "lamp-1", "lamp-1");
+    assert_eq!(published.code, Some(0), "{published:?}");
+
     let device = node.http("GET", "/api/v1/devices/lamp-1", &[], b"").json();
     assert_eq!(device["type"], "lamp");
     assert_eq!(device["attributes"]["serial"], "1");
@@ -115,8 +120,13 @@ fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
 
     let other = claim_response(&node, REGISTER, &register(&created, "2"), "rejected");
     assert_eq!(other["errorCode"], "InvalidCertificateOwnershipToken");
-    let again = claim_response(&node, CREATE, &json!({}), "accepted");
-    let taken = claim_response(&node, REGISTER, &register(&again, "1"), "rejected");
+    let second_certificate = claim_response(&node, CREATE, &json!({}), "accepted");
+    let taken = claim_response(
+        &node,
+        REGISTER,
+        &register(&second_certificate, "1"),
+        "rejected",
+    );
     assert_eq!(
         taken["statusCode"], 409,
         "a device ID registers only once: {taken}"
@@ -179,17 +189,19 @@ fn a_claim_certificate_allows_only_provisioning() {
 }
 
 /// Serves one pre-provisioning hook request according to its serial number, and records it.
-fn serve_hook_request(mut stream: TcpStream, questions: &Mutex<Vec<Value>>) {
-    let (mut said, mut part) = (Vec::new(), [0; 4096]);
-    while !said.ends_with(b"}") {
-        let read = stream.read(&mut part).unwrap();
-        assert!(read > 0, "truncated request");
-        said.extend(&part[..read]);
+fn serve_hook_request(mut stream: TcpStream, requests: &Mutex<Vec<Value>>) {
+    let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
+    while !received.ends_with(b"}") {
+        let bytes_read = stream.read(&mut buffer).unwrap();
+        assert!(bytes_read > 0, "truncated request");
+        received.extend(&buffer[..bytes_read]);
     }
-    let said = String::from_utf8(said).unwrap();
-    let (_, body) = said.split_once("\r\n\r\n").unwrap();
-    let question: Value = serde_json::from_str(body).unwrap();
-    let answer = match question["parameters"]["SerialNumber"].as_str() {
+
+    let received = String::from_utf8(received).unwrap();
+    let (_, body) = received.split_once("\r\n\r\n").unwrap();
+    let request: Value = serde_json::from_str(body).unwrap();
+
+    let response = match request["parameters"]["SerialNumber"].as_str() {
         Some("1") => json!({
             "allowProvisioning": true,
             "parameterOverrides": { "SerialNumber": "hall" },
@@ -197,29 +209,32 @@ fn serve_hook_request(mut stream: TcpStream, questions: &Mutex<Vec<Value>>) {
         Some("2") => json!({ "allowProvisioning": false }),
         _ => json!("nonsense"),
     };
-    questions.lock().unwrap().push(question);
-    let answer = answer.to_string();
+    requests.lock().unwrap().push(request);
+
+    let response = response.to_string();
     let head = format!(
         "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n",
-        answer.len()
+        response.len()
     );
-    stream.write_all((head + &answer).as_bytes()).unwrap();
+    stream.write_all((head + &response).as_bytes()).unwrap();
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
 fn the_hook_can_deny_provisioning_or_override_parameters() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let place = listener.local_addr().unwrap();
-    let questions = Arc::new(Mutex::new(Vec::new()));
-    let asked = Arc::clone(&questions);
+    let address = listener.local_addr().unwrap();
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&requests);
     // The thread ends with the test process.
     drop(thread::spawn(move || {
         for stream in listener.incoming() {
-            serve_hook_request(stream.unwrap(), &asked);
+            serve_hook_request(stream.unwrap(), &recorded);
         }
     }));
-    let hooks = format!("\n[provisioning]\nhooks = {{ inventory = \"http://{place}/devices\" }}\n");
+
+    let hooks =
+        format!("\n[provisioning]\nhooks = {{ inventory = \"http://{address}/devices\" }}\n");
     let node = start_tls_node_with(&hooks);
     create_bootstrap_ca(&node);
     let arn = "arn:aws:lambda:eu-central-1:000000000000:function:inventory";
@@ -235,23 +250,25 @@ fn the_hook_can_deny_provisioning_or_override_parameters() {
         let refused = claim_response(&node, REGISTER, &register(&created, serial), "rejected");
         assert_eq!(refused["errorCode"], code, "{refused}");
     }
-    let made = claim_response(&node, REGISTER, &register(&created, "1"), "accepted");
+    let registered = claim_response(&node, REGISTER, &register(&created, "1"), "accepted");
     assert_eq!(
-        made["thingName"], "lamp-hall",
+        registered["thingName"], "lamp-hall",
         "the hook's override applies"
     );
-    let questions = questions.lock().unwrap();
-    let question = questions.last().unwrap();
-    assert_eq!(question["clientId"], "lamp-1");
-    assert_eq!(question["certificateId"], created["certificateId"]);
-    assert_eq!(question["certificatePem"], created["certificatePem"]);
-    assert_eq!(question["claimCertificateId"].as_str().unwrap().len(), 64);
-    let template = question["templateArn"].as_str().unwrap();
+
+    let requests = requests.lock().unwrap();
+    let request = requests.last().unwrap();
+    assert_eq!(request["clientId"], "lamp-1");
+    assert_eq!(request["certificateId"], created["certificateId"]);
+    assert_eq!(request["certificatePem"], created["certificatePem"]);
+    assert_eq!(request["claimCertificateId"].as_str().unwrap().len(), 64);
+    let template = request["templateArn"].as_str().unwrap();
     assert!(template.ends_with("provisioningtemplate/lamps"));
+
     eventually("each rejection is in the audit log with its cause", || {
         let log = shell_ok(&node, "umbel ctl audit -o json");
-        let is_told = log.contains("AccessDenied") && log.contains("InvalidResult");
-        is_told.then_some(())
+        let is_logged = log.contains("AccessDenied") && log.contains("InvalidResult");
+        is_logged.then_some(())
     });
 }
 
@@ -262,28 +279,30 @@ fn a_template_dry_run_creates_nothing() {
     create_bootstrap_ca(&node);
     fs::write(node.folder().join("lamps.yaml"), TEMPLATE).unwrap();
     shell_ok(&node, "umbel ctl apply -f lamps.yaml");
-    let line = "umbel ctl provisioning test lamps --certificate factory/batch-7.pem";
-    let shown = shell_ok(&node, &format!("{line} --parameter SerialNumber=1"));
-    for part in ["lamp-1", "serial=1", "Greeting=hello 1"] {
-        assert!(shown.contains(part), "{part}: {shown}");
-    }
-    let found = node.http("GET", "/api/v1/devices/lamp-1", &[], b"");
-    assert_eq!(found.status, 404, "a dry run creates no device");
 
-    let refused = |line: &str, why: &str| {
+    let line = "umbel ctl provisioning test lamps --certificate factory/batch-7.pem";
+    let output = shell_ok(&node, &format!("{line} --parameter SerialNumber=1"));
+    for part in ["lamp-1", "serial=1", "Greeting=hello 1"] {
+        assert!(output.contains(part), "{part}: {output}");
+    }
+    let response = node.http("GET", "/api/v1/devices/lamp-1", &[], b"");
+    assert_eq!(response.status, 404, "a dry run creates no device");
+
+    let assert_rejected = |line: &str, expected: &str| {
         let outcome = shell(&node, line);
         assert_eq!(outcome.code, Some(3), "{line}: {outcome:?}");
-        assert!(outcome.error.contains(why), "{line}: {outcome:?}");
+        assert!(outcome.error.contains(expected), "{line}: {outcome:?}");
     };
-    refused(line, "`SerialNumber` is missing");
+    assert_rejected(line, "`SerialNumber` is missing");
     shell_ok(&node, "umbel ca --dir ca issue lamp-1 --out ca");
     let line = "umbel ctl provisioning test lamps -p SerialNumber=1 --certificate";
-    refused(&format!("{line} ca/lamp-1.pem"), "no bootstrap CA");
-    refused(&format!("{line} factory/ca.pem"), "handshake would fail");
-    let entered = publish(&node, "lamp-1", "ca/lamp-1");
-    assert_eq!(entered.code, Some(0), "{entered:?}");
-    refused(&format!("{line} factory/batch-7.pem"), "`enrolment`");
-    refused(
+    assert_rejected(&format!("{line} ca/lamp-1.pem"), "no bootstrap CA");
+    assert_rejected(&format!("{line} factory/ca.pem"), "handshake would fail");
+
+    let published = publish(&node, "lamp-1", "ca/lamp-1");
+    assert_eq!(published.code, Some(0), "{published:?}");
+    assert_rejected(&format!("{line} factory/batch-7.pem"), "`enrolment`");
+    assert_rejected(
         "umbel ctl provisioning test nothing",
         "no template `nothing`",
     );

@@ -10,19 +10,24 @@ const BATCH: &str = "--cert factory/batch-7.pem --key factory/batch-7.key";
 /// Waits for an entry of the log.
 pub(super) fn wait_for_log_entry(
     node: &ConfiguredNode,
-    door: &str,
+    method: &str,
     outcome: &str,
-    why: &str,
+    reason: &str,
 ) -> Value {
-    eventually(format!("{door}, {outcome}, `{why}` is in the log"), || {
-        let log = node
-            .http("GET", "/api/v1/provisioning/log", &[], b"")
-            .json();
-        let is_it = |one: &&Value| {
-            one["door"] == door && one["outcome"] == outcome && one["why"].to_string().contains(why)
-        };
-        log["items"].as_array()?.iter().find(is_it).cloned()
-    })
+    eventually(
+        format!("{method}, {outcome}, `{reason}` is in the log"),
+        || {
+            let log = node
+                .http("GET", "/api/v1/provisioning/log", &[], b"")
+                .json();
+            let is_match = |entry: &&Value| {
+                entry["door"] == method
+                    && entry["outcome"] == outcome
+                    && entry["why"].to_string().contains(reason)
+            };
+            log["items"].as_array()?.iter().find(is_match).cloned()
+        },
+    )
 }
 
 /// Sends `times` malformed EST requests. Returns the body and status of each response.
@@ -87,7 +92,7 @@ fn malformed_requests_throttle_a_certificate_only_at_that_address() {
 #[ignore = "system: needs curl and OpenSSL"]
 fn a_site_scope_can_neither_enroll_nor_see_other_devices() {
     let node = start_tls_node();
-    let said = shell_ok(
+    let output = shell_ok(
         &node,
         r#"echo lamp | umbel ca issue --from - --out . >&2
            token=$(umbel token create hq --user admin --devices site:hq 2>/dev/null)
@@ -100,7 +105,7 @@ fn a_site_scope_can_neither_enroll_nor_see_other_devices() {
            ask $API/api/v1/provisioning/log"#,
     );
     assert!(
-        said.starts_with("403 201 {\"items\"") && !said.contains("lamp"),
-        "{said}"
+        output.starts_with("403 201 {\"items\"") && !output.contains("lamp"),
+        "{output}"
     );
 }

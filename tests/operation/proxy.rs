@@ -142,22 +142,25 @@ proxy_protocol = true
 /// TLS port and the plaintext address.
 fn start_shipped_haproxy(nodes: &[&ConfiguredNode]) -> (BackgroundProcess, u16, SocketAddr) {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/deploy/haproxy/haproxy.cfg");
-    let [mqtts, mqtt] = free_addresses().unwrap().map(|at| at.port());
+    let [mqtts, mqtt] = free_addresses().unwrap().map(|address| address.port());
+
     let mut haproxy = Command::new("haproxy");
     haproxy.arg("-db").arg("-f").arg(file);
     haproxy.env("UMBEL_MQTTS_BIND", format!("127.0.0.1:{mqtts}"));
     haproxy.env("UMBEL_MQTT_BIND", format!("127.0.0.1:{mqtt}"));
+
     for n in 0..3 {
         haproxy.env(format!("UMBEL_NODE_{}", n + 1), "127.0.0.1");
         // A missing node must not affect the others.
-        for door in ["mqtts", "mqtt", "http"] {
+        for listener in ["mqtts", "mqtt", "http"] {
             let port = nodes
                 .get(n)
-                .map_or(1, |node| node.listener_address(door).port());
-            let name = format!("UMBEL_{}_{}", door.to_uppercase(), n + 1);
+                .map_or(1, |node| node.listener_address(listener).port());
+            let name = format!("UMBEL_{}_{}", listener.to_uppercase(), n + 1);
             haproxy.env(name, port.to_string());
         }
     }
+
     let plain = SocketAddr::from(([127, 0, 0, 1], mqtt));
     (BackgroundProcess::start(&mut haproxy), mqtts, plain)
 }

@@ -195,14 +195,16 @@ fn a_field_of_shadows_is_found_once_it_is_indexed() {
             &json!({"reported": {"power": {"battery": battery}}}),
         );
     };
+
     report(&node, "before", 9);
-    for asked in ["shadow.reported.power.battery:9", "--by shadow.hasDelta"] {
-        let refused = shell(&node, &format!("umbel ctl devices {asked}"));
+    for arguments in ["shadow.reported.power.battery:9", "--by shadow.hasDelta"] {
+        let refused = shell(&node, &format!("umbel ctl devices {arguments}"));
         assert!(
             refused.error.contains("indexed_shadow_fields"),
             "{refused:?}"
         );
     }
+
     shell_ok(
         &node,
         r#"echo 'indexed_shadow_fields = ["shadow.reported.power", "shadow.hasDelta"]' >> umbel.toml"#,
@@ -210,6 +212,7 @@ fn a_field_of_shadows_is_found_once_it_is_indexed() {
     node.send_sigterm();
     node.wait_for_exit();
     node.start_again();
+
     report(&node, "after", 100);
     assert_eq!(
         matching_ids(&node, "q=shadow.reported.power.battery:100"),

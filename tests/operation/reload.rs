@@ -102,9 +102,9 @@ fn call_data_plane(node: &ConfiguredNode, authority: &Path) -> Outcome {
 #[ignore = "system: needs Mosquitto"]
 fn f34_new_certificates_are_offered_after_sighup_and_sessions_stay() {
     let node = ConfiguredNode::start(TLS_NODE_CONFIG, |folder| {
-        let authority = TestCa::create(folder);
-        authority.issue("lamp");
-        authority.issue("viewer");
+        let ca = TestCa::create(folder);
+        ca.issue("lamp");
+        ca.issue("viewer");
     });
     let old = node.folder().join("ca");
     assert_eq!(publish_as_device(&node, &old).code, Some(0));
@@ -114,39 +114,49 @@ fn f34_new_certificates_are_offered_after_sighup_and_sessions_stay() {
     let other = tempfile::tempdir().unwrap();
     TestCa::create(other.path()).issue("lamp");
     let new = other.path().join("ca");
-    let kept = node.folder().join("kept");
-    copy(&old, &kept);
+    let old_backup = node.folder().join("kept");
+    copy(&old, &old_backup);
     copy(&new, &old);
     assert_eq!(
-        publish_as_device(&node, &kept).code,
+        publish_as_device(&node, &old_backup).code,
         Some(0),
         "no reload was requested yet"
     );
-    let mut staying = client_command("mosquitto_sub", &node, &kept, "viewer", "update/delta");
-    let staying = BackgroundProcess::start(staying.args(["-C", "1", "-W", "30"]));
+
+    let mut subscriber = client_command(
+        "mosquitto_sub",
+        &node,
+        &old_backup,
+        "viewer",
+        "update/delta",
+    );
+    let subscriber = BackgroundProcess::start(subscriber.args(["-C", "1", "-W", "30"]));
     eventually("the viewer is connected", || {
         let device = node.http("GET", "/api/v1/devices/viewer", &[], b"");
         (device.status == 200 && device.json()["state"] == "online").then_some(())
     });
+
     reload(&node, "done");
-    let said = publish_as_device(&node, &new);
-    assert_eq!(said.code, Some(0), "{}", said.error);
+    let published = publish_as_device(&node, &new);
+    assert_eq!(published.code, Some(0), "{}", published.error);
     assert_eq!(call_data_plane(&node, &new).out, "404");
+
     // The viewer could not reconnect with its old certificate, so a delta proves that it stayed
     // connected.
     let merge = [("content-type", "application/merge-patch+json")];
     let path = "/api/v1/devices/viewer/shadows/$classic";
-    let wish = br#"{"desired":{"colour":"red"}}"#;
-    assert_eq!(node.http("PATCH", path, &merge, wish).status, 200);
-    let delta = staying.finish();
+    let patch = br#"{"desired":{"colour":"red"}}"#;
+    assert_eq!(node.http("PATCH", path, &merge, patch).status, 200);
+    let delta = subscriber.finish();
     assert!(delta.contains("red"), "{delta}");
+
     assert_ne!(
-        publish_as_device(&node, &kept).code,
+        publish_as_device(&node, &old_backup).code,
         Some(0),
         "the old CA is still trusted"
     );
     assert_ne!(
-        call_data_plane(&node, &kept).out,
+        call_data_plane(&node, &old_backup).out,
         "404",
         "the old CA is still trusted"
     );
@@ -224,43 +234,47 @@ fn f34_invalid_files_are_logged_and_change_nothing() {
     let node = ConfiguredNode::start(TLS_NODE_CONFIG, |folder| {
         TestCa::create(folder).issue("lamp");
     });
-    let authority = node.folder().join("ca");
-    let path = |name: &str| authority.join(name);
+    let ca_dir = node.folder().join("ca");
+    let path = |name: &str| ca_dir.join(name);
     let config = node.folder().join("umbel.toml");
     let other = tempfile::tempdir().unwrap();
     TestCa::create(other.path());
+
     let half = |text: Vec<u8>| text[..text.len() / 2].to_vec();
-    let foreign = fs::read(other.path().join("ca/server.key")).unwrap();
+    let foreign_key = fs::read(other.path().join("ca/server.key")).unwrap();
     let broken = [
         (
             path("server.pem"),
             Some(half(fs::read(path("server.pem")).unwrap())),
         ),
         (path("server.key"), Some(Vec::new())),
-        (path("server.key"), Some(foreign)),
+        (path("server.key"), Some(foreign_key)),
         (path("ca.pem"), None),
         (config.clone(), Some(half(fs::read(&config).unwrap()))),
         (config, Some(b"[tls]\nca = 7\n".to_vec())),
     ];
+
     for (file, content) in broken {
-        let good = fs::read(&file).unwrap();
+        let original = fs::read(&file).unwrap();
         match content {
             Some(content) => fs::write(&file, content).unwrap(),
             None => fs::remove_file(&file).unwrap(),
         }
         reload(&node, "failed");
         assert!(metric_value(&node, "umbel_tls_reload_failed") > 0.0);
-        fs::write(&file, good).unwrap();
-        let said = publish_as_device(&node, &authority);
+
+        fs::write(&file, original).unwrap();
+        let published = publish_as_device(&node, &ca_dir);
         assert_eq!(
-            said.code,
+            published.code,
             Some(0),
             "after {}: {}",
             file.display(),
-            said.error
+            published.error
         );
-        assert_eq!(call_data_plane(&node, &authority).out, "404");
+        assert_eq!(call_data_plane(&node, &ca_dir).out, "404");
     }
+
     let log = node.log();
     let lines: Vec<_> = log
         .lines()
@@ -273,6 +287,7 @@ fn f34_invalid_files_are_logged_and_change_nothing() {
             "{name}: {lines:?}"
         );
     }
+
     reload(&node, "done");
     assert!(metric_value(&node, "umbel_tls_reload_failed") < 1.0);
 }

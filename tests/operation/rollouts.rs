@@ -39,6 +39,7 @@ fn a_queued_command_survives_a_crash_and_is_idempotent_by_id() {
     let mut node = Node::start();
     assert!(ctl(&node, &["command", "door", "open"], 3).contains("no device `door`"));
     put(&node, "devices/door", &json!({}));
+
     let open = [
         "command",
         "door",
@@ -60,29 +61,36 @@ fn a_queued_command_survives_a_crash_and_is_idempotent_by_id() {
         )
         .contains("expired")
     );
+
     ctl(&node, &["command", "door", "lock", "--id", "a"], 0);
     ctl(&node, &["commands", "door", "--cancel", "a"], 0);
     node.kill();
     node.restart();
 
     let base = "$aws/commands/things/door/executions";
-    let mut door = connect(&node, "door", &format!("{base}/+/request/json"));
-    let request = door.message(TEST_TIMEOUT).unwrap();
+    let mut device = connect(&node, "door", &format!("{base}/+/request/json"));
+    let request = device.message(TEST_TIMEOUT).unwrap();
     assert_eq!(request.topic, format!("{base}/visit-1/request/json"));
     assert_eq!(request.payload, r#"{"seconds":5}"#);
-    door.subscribe(&format!("{base}/+/response/+/json"), 1);
+
+    device.subscribe(&format!("{base}/+/response/+/json"), 1);
     let mut events = Events::open(node.at.http, &[]);
-    for word in ["accepted", "rejected"] {
-        door.publish(
+    for suffix in ["accepted", "rejected"] {
+        device.publish(
             &format!("{base}/visit-1/response/json"),
             r#"{"status":"SUCCEEDED","result":{"was":{"s":"shut"}}}"#,
         );
-        let answer = eventually("the server acknowledges the response", || {
-            door.message(TEST_TIMEOUT)
-                .filter(|one| one.topic != request.topic)
+        let response = eventually("the server acknowledges the response", || {
+            device
+                .message(TEST_TIMEOUT)
+                .filter(|message| message.topic != request.topic)
         });
-        assert_eq!(answer.topic, format!("{base}/visit-1/response/{word}/json"));
+        assert_eq!(
+            response.topic,
+            format!("{base}/visit-1/response/{suffix}/json")
+        );
     }
+
     eventually("an event reports the success", || {
         events
             .next_for_device("door")
@@ -104,7 +112,8 @@ fn a_bulk_edit_is_previewed_and_its_rollback_keeps_later_edits() {
             &json!({"site": site, "tags": {"old": id}}),
         );
     }
-    let said = |id: &str| {
+
+    let site_and_tag = |id: &str| {
         let device = node.get(&format!("/api/v1/devices/{id}"));
         json!([device["site"], device["tags"]["old"]])
     };
@@ -116,25 +125,28 @@ fn a_bulk_edit_is_previewed_and_its_rollback_keeps_later_edits() {
         "--id",
         "move",
     ];
+
     assert_eq!(
         ctl(&node, &[&edit[..], &["--dry-run"]].concat(), 0),
         "it would reach 2 devices\n"
     );
-    assert_eq!(said("a"), json!(["hq", "a"]));
+    assert_eq!(site_and_tag("a"), json!(["hq", "a"]));
     for _ in 0..2 {
         assert!(ctl(&node, &[&edit[..], &["--wait"]].concat(), 0).contains("2 succeeded"));
     }
     assert_eq!(
-        [said("a"), said("c")],
+        [site_and_tag("a"), site_and_tag("c")],
         [json!(["annex", null]), json!(["lab", "c"])]
     );
+
     put(&node, "devices/b", &json!({"site": "attic"}));
     ctl(&node, &["rollout", "rollback", "move"], 0);
     assert!(ctl(&node, &["rollout", "status", "move", "--wait"], 0).contains("was changed again"));
     assert_eq!(
-        [said("a"), said("b")],
+        [site_and_tag("a"), site_and_tag("b")],
         [json!(["hq", "a"]), json!(["attic", null])]
     );
+
     assert!(ctl(&node, &["edit", "-q", "site:hq", r#"{"colour":"red"}"#], 2).contains("colour"));
     assert!(
         ctl(&node, &["edit", "-q", "site:moon", r#"{"site":"hq"}"#], 3)
@@ -147,9 +159,10 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
     let node = Node::start();
     let delta = "$aws/things/lamp/shadow/update/delta";
     connect(&node, "lamp", delta).disconnect();
+
     let hook = TcpListener::bind("127.0.0.1:0").unwrap();
     let gate = json!({"offline": {"query": "id:lamp", "max": "10%"}, "webhook": format!("http://{}/", hook.local_addr().unwrap())});
-    let asked = thread::spawn(move || {
+    let hook_server = thread::spawn(move || {
         ["503 Service Unavailable", "200 OK"].map(|status| {
             let (stream, _) = hook.accept().unwrap();
             let mut request = Vec::new();
@@ -160,6 +173,7 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
             (String::from_utf8(request).unwrap(), stream)
         })
     });
+
     eventually("the lamp is offline", || {
         (node.get("/api/v1/devices/count?q=state:offline")["count"] == 1).then_some(())
     });
@@ -167,6 +181,7 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
     put(&node, "rollouts/on", &json!({"spec": spec}));
     let status = |code| ctl(&node, &["rollout", "status", "on", "--wait"], code);
     assert!(status(3).contains("with `id:lamp` are offline"));
+
     let mut lamp = connect(&node, "lamp", delta);
     ctl(&node, &["rollout", "resume", "on"], 0);
     assert!(status(3).contains("the webhook failed: the server returned 503"));
@@ -182,7 +197,8 @@ fn a_gate_stays_closed_while_devices_are_offline_or_its_webhook_objects() {
         r#"{"state":{"reported":{"on":true}}}"#,
     );
     assert!(status(0).contains("1 succeeded"));
-    assert!(asked.join().unwrap()[1].0.contains(r#""waiting":1"#));
+    assert!(hook_server.join().unwrap()[1].0.contains(r#""waiting":1"#));
+
     ctl(&node, &["rollout", "rollback", "on"], 0);
     assert!(status(3).contains("`on` had no earlier value"));
     assert_eq!(
@@ -197,7 +213,8 @@ fn a_device_scope_limits_rollouts_and_commands_and_both_are_audited() {
     let node = Node::start();
     let admin =
         std::fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
-    let ask = |token: &str, method: &str, path: &str, body: &Value| {
+
+    let request = |token: &str, method: &str, path: &str, body: &Value| {
         let bearer = format!("Bearer {}", token.trim());
         let body = if body.is_null() {
             String::new()
@@ -211,70 +228,80 @@ fn a_device_scope_limits_rollouts_and_commands_and_both_are_audited() {
             body.as_bytes(),
         )
     };
-    ask(
+
+    request(
         &admin,
         "PUT",
         "users/anna",
         &json!({"spec": {"roles": ["operator"]}}),
     );
     let token = |name: &str, spec: Value| {
-        let made = ask(
+        let response = request(
             &admin,
             "PUT",
             &format!("tokens/{name}"),
             &json!({"spec": spec}),
         )
         .json();
-        made["token"].as_str().expect("a token").to_owned()
+        response["token"].as_str().expect("a token").to_owned()
     };
-    let whole = token("whole", json!({"user": "anna"}));
-    let part = token("part", json!({"user": "anna", "devices": "site:hq"}));
+    let unscoped = token("whole", json!({"user": "anna"}));
+    let scoped = token("part", json!({"user": "anna", "devices": "site:hq"}));
+
     put(&node, "devices/mine", &json!({"site": "hq"}));
     put(&node, "devices/other", &json!({"site": "lab"}));
     let mut body =
         json!({"spec": {"targets": {"query": "*"}, "action": {"command": {"name": "reboot"}}}});
-    assert_eq!(ask(&part, "PUT", "rollouts/r", &body).status, 403);
-    assert_eq!(ask(&whole, "PUT", "rollouts/r", &body).status, 201);
+    assert_eq!(request(&scoped, "PUT", "rollouts/r", &body).status, 403);
+    assert_eq!(request(&unscoped, "PUT", "rollouts/r", &body).status, 201);
     body["spec"]["stages"] =
         json!([{"size": "100%", "gate": {"webhook": format!("http://{}/", node.at.http)}}]);
-    assert_eq!(ask(&whole, "PUT", "rollouts/hook", &body).status, 403);
+    assert_eq!(
+        request(&unscoped, "PUT", "rollouts/hook", &body).status,
+        403
+    );
     eventually("both are queued", || {
         (node.get("/api/v1/rollouts/r/status")["counts"]["queued"] == 2).then_some(())
     });
 
-    let seen = ask(&part, "GET", "rollouts/r/executions", &Value::Null).text();
-    assert!(seen.contains("mine") && !seen.contains("other"), "{seen}");
+    let executions = request(&scoped, "GET", "rollouts/r/executions", &Value::Null).text();
+    assert!(
+        executions.contains("mine") && !executions.contains("other"),
+        "{executions}"
+    );
     assert_eq!(
-        ask(&part, "GET", "rollouts/r/status", &Value::Null)
+        request(&scoped, "GET", "rollouts/r/status", &Value::Null)
             .json()
             .get("counts"),
         None
     );
     assert_eq!(
-        ask(&part, "GET", "devices/mine/executions", &Value::Null).json()["items"][0]["rollout"],
+        request(&scoped, "GET", "devices/mine/executions", &Value::Null).json()["items"][0]["rollout"],
         "r"
     );
+
     let command = json!({"name": "unlock", "payload": {"pin": "secret"}});
     assert_eq!(
-        ask(&part, "POST", "devices/other/commands", &command).status,
+        request(&scoped, "POST", "devices/other/commands", &command).status,
         404
     );
     assert_eq!(
-        ask(&part, "POST", "devices/mine/commands", &command).status,
+        request(&scoped, "POST", "devices/mine/commands", &command).status,
         201
     );
     assert_eq!(
-        ask(&part, "POST", "rollouts/r/abort", &json!({})).status,
+        request(&scoped, "POST", "rollouts/r/abort", &json!({})).status,
         403
     );
     assert_eq!(
-        ask(&whole, "POST", "rollouts/r/abort", &json!({})).status,
+        request(&unscoped, "POST", "rollouts/r/abort", &json!({})).status,
         200
     );
+
     let log = eventually("the log has both", || {
-        let log = ask(&admin, "GET", "audit?device=mine", &Value::Null).text();
-        let orders = ask(&admin, "GET", "audit?kind=rollout", &Value::Null).text();
-        (log.contains("unlock") && orders.contains("abort")).then_some(log)
+        let log = request(&admin, "GET", "audit?device=mine", &Value::Null).text();
+        let rollout_log = request(&admin, "GET", "audit?kind=rollout", &Value::Null).text();
+        (log.contains("unlock") && rollout_log.contains("abort")).then_some(log)
     });
     assert!(!log.contains("secret"), "{log}");
 }

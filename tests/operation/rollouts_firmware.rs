@@ -44,14 +44,15 @@ fn a_sleeping_device_gets_a_renewed_url_and_its_version_is_recorded() {
         );
     }
     upload(&node, &["--device-type", "door"]);
+
     let resume = || {
         let mut session = Session::new("door").durable(3_600);
         assert_eq!(session.try_open(node.at.mqtt), Some(0));
         session
     };
-    let mut door = resume();
-    door.subscribe(NOTIFY_NEXT, 1);
-    door.disconnect();
+    let mut client = resume();
+    client.subscribe(NOTIFY_NEXT, 1);
+    client.disconnect();
 
     let firmware =
         json!({"artifact": "v2", "download_origin": "https://fleet", "url_lifetime": "2h"});
@@ -65,24 +66,25 @@ fn a_sleeping_device_gets_a_renewed_url_and_its_version_is_recorded() {
     assert!(ctl(&node, &["rollout", "status", "r"], 0).contains("WRONG_DEVICE_TYPE"));
 
     // A renewal can lose a second to rounding.
-    let fresh = || {
+    let fresh_expiry = || {
         expiry(&ctl(
             &node,
             &["artifact", "url", "v2", "--expires-in", "2h"],
             0,
         ))
     };
-    let at_release = fresh();
+    let at_release = fresh_expiry();
     eventually("two seconds pass", || {
-        (fresh() >= at_release + 2).then_some(())
+        (fresh_expiry() >= at_release + 2).then_some(())
     });
-    let mut door = resume();
-    let path = next_path(&mut door);
+
+    let mut client = resume();
+    let path = next_path(&mut client);
     assert!(expiry(&path) > at_release, "{path}");
     assert_eq!(node.http("GET", &path, &[], b"").text(), "firmware");
 
     let report = r#"{"status":"SUCCEEDED","statusDetails":{"reason":"accepted v2.1.0"}}"#;
-    door.publish("$aws/things/door/jobs/r/update", report);
+    client.publish("$aws/things/door/jobs/r/update", report);
     assert_eq!(
         node.get("/api/v1/devices/door")["firmware_version"],
         "2.1.0"

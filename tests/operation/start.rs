@@ -41,18 +41,20 @@ fn next_notification(systemd: &UnixDatagram) -> String {
 fn a_node_waits_for_dns_and_extends_the_systemd_timeout() {
     let folder = tempfile::tempdir().unwrap();
     let file = write_config(folder.path(), "127.0.0.1");
-    let made = umbel(&["cluster", "init", "--config", &file]);
-    assert_eq!(made.code, Some(0), "{}", made.error);
+    let initialized = umbel(&["cluster", "init", "--config", &file]);
+    assert_eq!(initialized.code, Some(0), "{}", initialized.error);
+
     let socket = folder.path().join("notify");
     let systemd = UnixDatagram::bind(&socket).unwrap();
     systemd.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
+
     let launch = |log: &str| {
         let log = fs::File::create(folder.path().join(log)).unwrap();
         let mut command = Command::new(program("umbel"));
         command.args(["node", "--config", &file]).stderr(log);
         command.env("NOTIFY_SOCKET", &socket).spawn().unwrap()
     };
-    let end = |child: &mut std::process::Child| {
+    let terminate = |child: &mut std::process::Child| {
         let process = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
         kill_process(process, Signal::TERM).unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(0));
@@ -65,21 +67,22 @@ fn a_node_waits_for_dns_and_extends_the_systemd_timeout() {
         Some(0),
         "the check must report an unresolvable name immediately"
     );
+
     let mut waiting = launch("waiting.log");
     let mut extended = 0;
     while extended < 2 {
-        let told = next_notification(&systemd);
+        let notification = next_notification(&systemd);
         assert!(
-            !told.contains("READY=1"),
+            !notification.contains("READY=1"),
             "an unreachable node must not report ready"
         );
-        extended += u32::from(told.contains("EXTEND_TIMEOUT_USEC="));
+        extended += u32::from(notification.contains("EXTEND_TIMEOUT_USEC="));
     }
     eventually("the node logs why it waits", || {
         let log = fs::read_to_string(folder.path().join("waiting.log")).unwrap();
         log.contains("does not start yet").then_some(())
     });
-    end(&mut waiting);
+    terminate(&mut waiting);
 
     write_config(folder.path(), "127.0.0.1");
     systemd.set_nonblocking(true).unwrap();
@@ -90,7 +93,7 @@ fn a_node_waits_for_dns_and_extends_the_systemd_timeout() {
         .unwrap();
     let mut serving = launch("serving.log");
     while !next_notification(&systemd).contains("READY=1") {}
-    end(&mut serving);
+    terminate(&mut serving);
 }
 
 /// Two quick `systemctl restart` calls damage nothing, and the log must not report damage.

@@ -115,39 +115,42 @@ fn a_refused_registration_leaves_no_policy_certificate_or_device() {
     let (hq, operator) = (fleet.hq_operator(), fleet.token("all", "operator", None));
     let stored = || {
         ["policies", "certificates", "devices"]
-            .map(|all| fleet.admin_request("GET", all, &Value::Null))
+            .map(|collection| fleet.admin_request("GET", collection, &Value::Null))
     };
     let before = stored();
+
     let csr = json!({"CertificateSigningRequest": fleet.csr, "Status": "ACTIVE"});
     let inline = json!({"PolicyDocument": policy("Allow", "topic/*").to_string()});
     let register = |token, thing: Value, policy: &Value| {
         let body = registration(&thing, &csr, policy);
         fleet.aws(token, ("POST", "/things"), &[], &body).status
     };
-    let (own, door) = (
+    let (own_policy, hq_thing) = (
         json!({"PolicyName": "own"}),
         json!({"ThingName": "hq-door"}),
     );
-    assert_eq!(register(&hq, door.clone(), &inline), UNAUTHORIZED);
+
+    assert_eq!(register(&hq, hq_thing.clone(), &inline), UNAUTHORIZED);
     assert_eq!(
-        register(&hq, door.clone(), &json!({"PolicyName": "backend"})),
+        register(&hq, hq_thing.clone(), &json!({"PolicyName": "backend"})),
         UNAUTHORIZED
     );
     assert_eq!(
-        register(&hq, json!({"ThingName": "plant-door"}), &own),
+        register(&hq, json!({"ThingName": "plant-door"}), &own_policy),
         UNAUTHORIZED
     );
     assert_eq!(
         register(
             &hq,
             json!({"ThingName": "hq-door", "ThingGroups": ["hall"]}),
-            &own
+            &own_policy
         ),
         UNAUTHORIZED
     );
     assert_eq!(stored(), before);
-    assert_eq!(register(&hq, door.clone(), &own), 200);
-    assert_eq!(register(&operator, door, &inline), 200);
+
+    assert_eq!(register(&hq, hq_thing.clone(), &own_policy), 200);
+    assert_eq!(register(&operator, hq_thing, &inline), 200);
 }
 
 #[test]

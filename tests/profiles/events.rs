@@ -179,19 +179,21 @@ fn a_full_store_is_reported_and_retention_frees_space() {
             &vec![b'<'; bytes],
         )
     };
-    for (event, bytes, status, said) in [
+
+    for (event, bytes, status, expected) in [
         ("a", 9_000, 503, "media.max_size"),
         ("a", 0, 400, "empty"),
         ("a", 10, 200, "url"),
         ("b", 10, 503, "events.max_per_device"),
     ] {
-        let answer = put(event, bytes);
+        let response = put(event, bytes);
         assert!(
-            answer.status == status && answer.text().contains(said),
+            response.status == status && response.text().contains(expected),
             "{}",
-            answer.text()
+            response.text()
         );
     }
+
     let metrics = node.http("GET", "/metrics", &[], b"").text();
     assert!(metrics.contains("umbel_media_full_total 1"));
     assert!(metrics.contains("umbel_device_events_total{outcome=\"full\"} 1"));

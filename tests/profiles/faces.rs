@@ -142,41 +142,45 @@ fn wrapped(data: &Value) -> Value {
 
 fn registers_and_follows_its_configuration(site: &Site) {
     let bootstrap = "--cert factory/batch.pem --key factory/batch.key";
-    let wish = json!({"device_id": "cam-007", "device_type": "jetson_nano", "location": {"site_id": "north"}});
-    let (status, made) = site.https_request(
+    let request = json!({"device_id": "cam-007", "device_type": "jetson_nano", "location": {"site_id": "north"}});
+    let (status, registered) = site.https_request(
         bootstrap,
         "/iot-broker/api/registration",
-        Some(&wrapped(&wish)),
+        Some(&wrapped(&request)),
     );
-    assert_eq!(status, 201, "{made}");
-    let pem = BASE64.decode(made["certificate"]["device_cert"].as_str().unwrap());
+    assert_eq!(status, 201, "{registered}");
+
+    let pem = BASE64.decode(registered["certificate"]["device_cert"].as_str().unwrap());
     fs::write(site.0.folder().join("box.pem"), pem.unwrap()).unwrap();
     assert!(
         site.shell("openssl x509 -in box.pem -noout -subject")
             .contains("cam-007")
     );
     for path in ["/api/v1/devices/register", "/data/devices"] {
-        assert_eq!(site.https_request(bootstrap, path, Some(&wish)).0, 409);
+        assert_eq!(site.https_request(bootstrap, path, Some(&request)).0, 409);
     }
-    let (status, lacking) =
+
+    let (status, missing) =
         site.https_request(BOX_CREDENTIALS, "/api/v1/devices/cam-007/config", None);
     assert_eq!(
-        (status, &lacking["code"]),
+        (status, &missing["code"]),
         (404, &json!("CONFIG_NOT_FOUND"))
     );
     site.shell("$UMBEL ctl apply -f fleet.yaml");
-    let beat = |path: &str, is_waiting: bool| {
+
+    let heartbeat = |path: &str, is_waiting: bool| {
         eventually(path, || {
-            let (_, answer) = site.https_request(
+            let (_, response) = site.https_request(
                 BOX_CREDENTIALS,
                 path,
                 Some(&json!({"status": "operational"})),
             );
-            assert_eq!(answer["ack"], true, "{answer}");
-            (answer["config_update_available"] == is_waiting).then_some(())
+            assert_eq!(response["ack"], true, "{response}");
+            (response["config_update_available"] == is_waiting).then_some(())
         });
     };
-    beat("/api/v1/devices/cam-007/heartbeat", true);
+    heartbeat("/api/v1/devices/cam-007/heartbeat", true);
+
     let (_, config) = site.https_request(BOX_CREDENTIALS, "/api/v1/devices/cam-007/config", None);
     assert_eq!(config["config_version"], "v2.3");
     assert_eq!(
@@ -188,8 +192,8 @@ fn registers_and_follows_its_configuration(site: &Site) {
         .0,
         304
     );
-    beat("/data/devices/cam-007/heartbeat", false);
-    beat("/heartbeat", false);
+    heartbeat("/data/devices/cam-007/heartbeat", false);
+    heartbeat("/heartbeat", false);
 }
 
 fn sends_events_twice_and_again_after_a_refusal(site: &Site) {
@@ -323,13 +327,14 @@ fn uses_later_protocol_versions(site: &Site) {
 
 fn gets_errors_in_its_own_format(site: &Site) {
     site.local_request("PUT", "devices/cam-008", &json!({"type": "hasty"}));
-    let key = |more: &str| {
-        let token = site.shell(&format!("$UMBEL token create {more}"));
+    let auth_header = |arguments: &str| {
+        let token = site.shell(&format!("$UMBEL token create {arguments}"));
         format!("-H 'Authorization: Bearer {}'", token.trim())
     };
-    let other = key("cam-008 --role box --devices id:cam-008");
+    let other = auth_header("cam-008 --role box --devices id:cam-008");
+
     let large = json!({"events": [{"image": "A".repeat(4 << 20)}]});
-    for (proof, body, expected, code) in [
+    for (credentials, body, expected, code) in [
         (
             other.as_str(),
             batch("cam-009"),
@@ -352,10 +357,11 @@ fn gets_errors_in_its_own_format(site: &Site) {
         ),
         (BOX_CREDENTIALS, large, 413, "UPLOAD_TOO_LARGE"),
     ] {
-        let (status, answer) = site.https_request(proof, "/api/v1/events", Some(&body));
-        let said = json!({"success": false, "error": answer["error"].as_str(), "code": code, "details": {}});
-        assert_eq!((status, answer), (expected, said));
+        let (status, response) = site.https_request(credentials, "/api/v1/events", Some(&body));
+        let expected_body = json!({"success": false, "error": response["error"].as_str(), "code": code, "details": {}});
+        assert_eq!((status, response), (expected, expected_body));
     }
+
     // These events have the same IDs as those of the other box.
     assert_eq!(
         site.https_request(&other, "/api/v1/events", Some(&batch("cam-008")))
@@ -367,22 +373,24 @@ fn gets_errors_in_its_own_format(site: &Site) {
             .0,
         200
     );
-    let (viewer, near) = (
-        key("v --role viewer"),
-        key("n --role operator --devices id:cam-008"),
+
+    let (viewer, scoped) = (
+        auth_header("v --role viewer"),
+        auth_header("n --role operator --devices id:cam-008"),
     );
     let picture = "/api/v1/devices/cam-007/events/EV1-1/attachments/image";
     assert_eq!(
-        [&viewer, BOX_CREDENTIALS, &near].map(|proof| site.https_request(proof, picture, None).0),
+        [&viewer, BOX_CREDENTIALS, &scoped].map(|proof| site.https_request(proof, picture, None).0),
         [403, 403, 404]
     );
-    let (_, seen) = site.https_request(&near, "/api/v1/device-events?id=EV1-1", None);
+    let (_, events) = site.https_request(&scoped, "/api/v1/device-events?id=EV1-1", None);
     assert_eq!(
-        (&seen["items"][0]["device"], seen["items"].get(1)),
+        (&events["items"][0]["device"], events["items"].get(1)),
         (&json!("cam-008"), None)
     );
+
     let (_, deleted) = site.https_request(
-        &format!("{near} -X DELETE"),
+        &format!("{scoped} -X DELETE"),
         "/api/v1/persons/EMP-1/events",
         None,
     );
@@ -442,8 +450,9 @@ fn a_box_completes_its_lifecycle_and_a_person_is_deleted() {
     let (site, hook) = (Site::start(), Receiver::start(|_, _| Some((204, ""))));
     let sink = json!({"kind": "sink", "name": "hook", "spec": {"type": "webhook", "url": hook.url("/"), "streams": ["device-events"]}});
     site.shell(&format!("echo '{sink}' | $UMBEL ctl apply -f -"));
+
     registers_and_follows_its_configuration(&site);
-    let mut live = Events::open(site.0.listener_address("http"), &[]);
+    let mut event_stream = Events::open(site.0.listener_address("http"), &[]);
     sends_events_twice_and_again_after_a_refusal(&site);
     syncs_enrollments(&site);
     uses_later_protocol_versions(&site);
@@ -452,29 +461,31 @@ fn a_box_completes_its_lifecycle_and_a_person_is_deleted() {
     is_offline_after_three_missed_heartbeats(&site);
 
     let timeline = eventually("the timeline has the events and the status", || {
-        let all = site.items("devices/cam-007/timeline?kind=event");
-        let is_status = |one: &&Value| one["details"]["heartbeat"]["status"].is_string();
-        let statuses = all.iter().filter(is_status).count();
-        (statuses > 0 && all.len() == 5 + statuses).then_some(all)
+        let items = site.items("devices/cam-007/timeline?kind=event");
+        let is_status = |item: &&Value| item["details"]["heartbeat"]["status"].is_string();
+        let statuses = items.iter().filter(is_status).count();
+        (statuses > 0 && items.len() == 5 + statuses).then_some(items)
     });
-    let posted = hook.wait_for("/", 8).into_iter().map(|one| one.body);
-    let elsewhere = [
-        live.next_for_device("EV1-1").1,
+    let posted = hook.wait_for("/", 8).into_iter().map(|item| item.body);
+    let outputs = [
+        event_stream.next_for_device("EV1-1").1,
         json!(timeline).to_string(),
         posted.collect(),
     ];
-    for told in elsewhere {
+    for output in outputs {
         assert!(
-            told.contains("facial_id") && !told.contains("EMP-1"),
-            "{told}"
+            output.contains("facial_id") && !output.contains("EMP-1"),
+            "{output}"
         );
     }
+
     assert!(
         site.shell("$UMBEL ctl events --person EMP-1")
             .contains("image, video")
     );
     let deleted = site.shell("$UMBEL ctl events delete-person EMP-1");
     assert_eq!(deleted, "deleted: events 2, attachments 3, enrolments 1\n");
+
     let jpeg = format!("{BOX_CREDENTIALS} -H 'Content-Type: image/jpeg' -d late");
     assert_eq!(
         site.https_request(&jpeg, "/v1/images?event_id=EV1-1", None)
@@ -493,6 +504,7 @@ fn a_box_completes_its_lifecycle_and_a_person_is_deleted() {
             .is_empty()
             .then_some(())
     });
+
     let audited = eventually("the deletion is audited", || {
         let entries = site.shell("$UMBEL ctl audit --kind person --name EMP-1 -o json");
         let entries: Value = serde_json::from_str(&entries).unwrap();

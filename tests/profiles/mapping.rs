@@ -241,63 +241,70 @@ fn cluster_session(cluster: &Cluster, name: &str, client: &str) -> Session {
 
 #[expect(clippy::too_many_lines, reason = "one scenario")]
 fn cameras(cluster: &Cluster) {
-    let (api, door) = (cluster.node(0).listener_address("http"), |node| {
+    let (api, address) = (cluster.node(0).listener_address("http"), |node| {
         cluster.node(node).listener_address("mqtts")
     });
     let (connection, connected) = (
         "prod/device/connection/hive-cam/CAM1",
         r#"{"status":"connected"}"#,
     );
-    let come = |node| {
+    let connect = |node| {
         let camera =
             cluster_session(cluster, "camera_client", "CAM1").with_will(connection, "DISCONNECT");
-        let mut camera = open(camera, door(node));
+        let mut camera = open(camera, address(node));
         assert_eq!(camera.subscribe("prod/honeycomb/CAM1/#", 1), 1);
         assert_eq!(camera.publish(connection, connected), 0);
         camera
     };
-    let mut first = come(1);
-    let mut other = open(cluster_session(cluster, "camera_client", "CAM2"), door(2));
+
+    let mut first = connect(1);
+    let mut other = open(
+        cluster_session(cluster, "camera_client", "CAM2"),
+        address(2),
+    );
     assert_eq!(other.subscribe("prod/honeycomb/CAM1/#", 1), NOT_AUTHORIZED);
     assert_eq!(other.publish(connection, ""), NOT_AUTHORIZED);
     assert_eq!(
         other.publish("$aws/things/CAM2/shadow/get", ""),
         NOT_AUTHORIZED
     );
-    let _own = open(cluster_session(cluster, "LAMP", "LAMP"), door(0));
-    open(cluster_session(cluster, "DOOR", "DOOR"), door(0)).disconnect();
+
+    let _own = open(cluster_session(cluster, "LAMP", "LAMP"), address(0));
+    open(cluster_session(cluster, "DOOR", "DOOR"), address(0)).disconnect();
     wait_for_value(api, "devices/DOOR", "/state", &json!("offline"));
     let json = [("content-type", "application/json")];
     eventually("a lock is registered", || {
-        let answer = request(
+        let response = request(
             api,
             "PUT",
             "/api/v1/devices/LOCK",
             &json,
             br#"{"type":"lock"}"#,
         );
-        answer.ok().filter(|answer| answer.status < 300)
+        response.ok().filter(|response| response.status < 300)
     });
-    for taken in ["+", "CAM1/x", "#", "LAMP", "lamp", "DOOR", "LOCK"] {
-        let refusal = cluster_session(cluster, "camera_client", taken).try_open(door(2));
-        assert!(refusal > Some(0), "{taken}: {refusal:?}");
+
+    for client_id in ["+", "CAM1/x", "#", "LAMP", "lamp", "DOOR", "LOCK"] {
+        let code = cluster_session(cluster, "camera_client", client_id).try_open(address(2));
+        assert!(code > Some(0), "{client_id}: {code:?}");
     }
 
     command(api, "CAM1", "mode mode=armed");
     assert_eq!(next(&mut first).1["mode"], "ARMED");
-    for (word, state) in [
+    for (payload, state) in [
         (r#"{"status":"sleeping"}"#, "offline"),
         (connected, "online"),
     ] {
-        assert_eq!(first.publish(connection, word), 0);
+        assert_eq!(first.publish(connection, payload), 0);
         assert_eq!(get(api, "devices/CAM1")["state"], state);
     }
+
     // The first connection's will arrives after the second has connected. The second receives its
     // mode once.
-    let mut second = come(2);
+    let mut second = connect(2);
     assert_eq!(second.publish(connection, connected), 0);
     command(api, "CAM1", "reboot");
-    let (restored, after) = (next(&mut second).1, next(&mut second).0);
+    let (restored, next_topic) = (next(&mut second).1, next(&mut second).0);
     assert!(
         restored["requestId"]
             .as_str()
@@ -306,17 +313,22 @@ fn cameras(cluster: &Cluster) {
         "{restored}"
     );
     assert_eq!(
-        (&restored["mode"], after.as_str()),
+        (&restored["mode"], next_topic.as_str()),
         (&json!("ARMED"), "prod/honeycomb/CAM1/system/reboot")
     );
     assert_eq!(get(api, "devices/CAM1")["state"], "online");
 
-    let done = ctl(api, "certificate revoke --device CAM1 --until 1d");
-    assert_eq!(done.code, Some(0), "{done:?}");
+    let revocation = ctl(api, "certificate revoke --device CAM1 --until 1d");
+    assert_eq!(revocation.code, Some(0), "{revocation:?}");
     assert_eq!(second.wait_for_close(), Some(NOT_AUTHORIZED));
-    let refusal = cluster_session(cluster, "camera_client", "cam1").try_open(door(2));
-    assert_eq!(refusal, Some(NOT_AUTHORIZED));
-    open(cluster_session(cluster, "camera_client", "CAM3"), door(1)).disconnect();
+    let code = cluster_session(cluster, "camera_client", "cam1").try_open(address(2));
+    assert_eq!(code, Some(NOT_AUTHORIZED));
+
+    open(
+        cluster_session(cluster, "camera_client", "CAM3"),
+        address(1),
+    )
+    .disconnect();
     other.ping();
     assert_eq!(ctl(api, "delete profile hive-cam").code, Some(0));
     assert_eq!(other.wait_for_close(), Some(NOT_AUTHORIZED));
@@ -325,11 +337,12 @@ fn cameras(cluster: &Cluster) {
 #[expect(clippy::cognitive_complexity, reason = "one scenario")]
 fn controller(cluster: &Cluster) {
     const MAC: &str = "0a1b2c3d4e5f";
-    let (api, door) = (cluster.node(0).listener_address("http"), |node| {
+    let (api, address) = (cluster.node(0).listener_address("http"), |node| {
         cluster.node(node).listener_address("mqtts")
     });
+
     let session = cluster_session(cluster, MAC, "f2-0a:1b:2c:3d:4e:5f");
-    let mut device = open(session, door(1));
+    let mut device = open(session, address(1));
     assert_eq!(device.subscribe(&format!("cmnd/f2-{MAC}/+/+/+"), 1), 1);
     assert_eq!(
         device.publish("stat/f2-0a1b2c3d4e50/network", "{}"),
@@ -345,8 +358,8 @@ fn controller(cluster: &Cluster) {
             json!("")
         )
     );
-    let answer = format!("stat/f2-{MAC}/access-control-mode/J2/strike-1");
-    assert_eq!(device.publish(&answer, r#"{"status":false}"#), 0);
+    let response_topic = format!("stat/f2-{MAC}/access-control-mode/J2/strike-1");
+    assert_eq!(device.publish(&response_topic, r#"{"status":false}"#), 0);
     assert_eq!(get(api, &execution)["status"], "succeeded");
 
     // Commands use the MAC format of the latest subscription, and stay open until the device
@@ -359,7 +372,7 @@ fn controller(cluster: &Cluster) {
     );
     for (state, status) in [(false, "sent"), (true, "succeeded")] {
         assert_eq!(
-            device.publish(&answer, &json!({"status": state}).to_string()),
+            device.publish(&response_topic, &json!({"status": state}).to_string()),
             0
         );
         assert_eq!(get(api, &execution)["status"], status);
@@ -380,7 +393,7 @@ fn controller(cluster: &Cluster) {
 
     // A script on the controller keeps the controller's identity, even with another controller's
     // client ID.
-    let mut script = open(cluster_session(cluster, MAC, "f2-0a1b2c3d4e50"), door(2));
+    let mut script = open(cluster_session(cluster, MAC, "f2-0a1b2c3d4e50"), address(2));
     assert_eq!(
         script.publish("stat/f2-0a1b2c3d4e50/network", "{}"),
         NOT_AUTHORIZED
@@ -389,15 +402,15 @@ fn controller(cluster: &Cluster) {
         script.publish(&format!("stat/f2-{MAC}/network"), r#"{"ip":"192.0.2.6"}"#),
         0
     );
-    let known = get(api, &format!("devices/{MAC}"));
-    assert_eq!(known["network"]["ip_address"], "192.0.2.6");
+    let record = get(api, &format!("devices/{MAC}"));
+    assert_eq!(record["network"]["ip_address"], "192.0.2.6");
     assert_eq!(
-        (&known["state"], &known["epoch"]),
+        (&record["state"], &record["epoch"]),
         (&json!("online"), &epoch)
     );
 
-    let done = ctl(api, &format!("certificate revoke --device {MAC}"));
-    assert_eq!(done.code, Some(0), "{done:?}");
+    let revocation = ctl(api, &format!("certificate revoke --device {MAC}"));
+    assert_eq!(revocation.code, Some(0), "{revocation:?}");
     assert_eq!(
         [device.wait_for_close(), script.wait_for_close()],
         [Some(NOT_AUTHORIZED); 2]

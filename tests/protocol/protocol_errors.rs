@@ -137,30 +137,31 @@ fn publish_violations() -> Vec<Violation> {
 #[test]
 fn mqtt5_disconnects_with_a_reason_code_for_every_violation() {
     let node = Node::start();
-    for (mistake, code, packet) in non_publish_violations()
+    for (violation, code, packet) in non_publish_violations()
         .into_iter()
         .chain(publish_violations())
     {
-        let mut wire = RawMqtt::open(node.at.mqtt);
-        wire.send(&connect_packet(5, "mistaken", 60, 2));
-        let answer = wire.packet().expect("CONNACK");
-        assert_eq!(answer.get(3), Some(&0), "{mistake}: {answer:?}");
-        wire.send(&packet);
-        let answer = wire.packet().expect(mistake);
+        let mut client = RawMqtt::open(node.at.mqtt);
+        client.send(&connect_packet(5, "mistaken", 60, 2));
+        let response = client.packet().expect("CONNACK");
+        assert_eq!(response.get(3), Some(&0), "{violation}: {response:?}");
+
+        client.send(&packet);
+        let response = client.packet().expect(violation);
         // The specification allows either code if a packet is both malformed and a protocol error.
-        let said = answer.get(2).copied().map(|said| {
-            if said == PROTOCOL && code == MALFORMED {
+        let actual = response.get(2).copied().map(|actual| {
+            if actual == PROTOCOL && code == MALFORMED {
                 code
             } else {
-                said
+                actual
             }
         });
         assert_eq!(
-            (answer.first(), said),
+            (response.first(), actual),
             (Some(&0xe0), Some(code)),
-            "{mistake}: {answer:?}"
+            "{violation}: {response:?}"
         );
-        assert!(wire.closes(), "{mistake}");
+        assert!(client.closes(), "{violation}");
     }
 }
 

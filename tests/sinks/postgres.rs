@@ -278,12 +278,16 @@ fn with_timescale_the_table_is_a_hypertable_with_policies() {
 #[test]
 #[ignore = "needs TIMESCALE_URL and PGPASSWORD of a database with the extension"]
 fn real_timescale_takes_the_hypertable_and_its_policies() {
-    let said = |name| std::env::var_os(name).map(|value| value.into_string().unwrap());
-    let (url, node) = (said("TIMESCALE_URL").expect("TIMESCALE_URL"), Node::start());
+    let env_var = |name| std::env::var_os(name).map(|value| value.into_string().unwrap());
+    let (url, node) = (
+        env_var("TIMESCALE_URL").expect("TIMESCALE_URL"),
+        Node::start(),
+    );
     let (api, schema) = (Api(node.at.http), format!("umbel_test_{}", node.pid()));
     let spec = json!({
-        "type": "postgres", "url": url, "password": said("PGPASSWORD"), "schema": schema, "streams": "*", "retention": "90d",
+        "type": "postgres", "url": url, "password": env_var("PGPASSWORD"), "schema": schema, "streams": "*", "retention": "90d",
     });
+
     api.put("sinks/db", &spec);
     api.wait_for_delivered("db", 0);
     publish(
@@ -292,6 +296,7 @@ fn real_timescale_takes_the_hypertable_and_its_policies() {
         &json!({"n": 1}),
     );
     let status = api.wait_for_delivered("db", 1);
+
     let jobs = format!(
         "SELECT proc_name FROM timescaledb_information.jobs WHERE hypertable_schema = '{schema}' ORDER BY 1"
     );
@@ -300,6 +305,7 @@ fn real_timescale_takes_the_hypertable_and_its_policies() {
         psql(&url, &format!("SELECT value FROM {schema}.telemetry")),
     );
     psql(&url, &format!("DROP SCHEMA {schema} CASCADE")).unwrap();
+
     assert_eq!(status.get("last_error"), None);
     assert_eq!(jobs.as_deref(), Ok("policy_compression\npolicy_retention"));
     assert_eq!(value.as_deref(), Ok("1"));

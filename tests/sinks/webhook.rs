@@ -76,18 +76,21 @@ fn serve_request(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Opt
             .map(|(a, b)| (a.to_owned(), b.to_owned()))
     };
     let headers: BTreeMap<_, _> = lines.map_while(header).collect();
+
     let mut body = vec![0; headers.get("content-length")?.parse().ok()?];
     stream.read_exact(&mut body).ok()?;
     let body = String::from_utf8(body).ok()?;
     let data = body.parse::<Value>().ok()?["data"].take();
-    let wanted = data["metrics"]["status"].as_f64().unwrap_or(200.0);
+
+    let requested_status = data["metrics"]["status"].as_f64().unwrap_or(200.0);
     let mut state = state.lock().ok()?;
     if state.recovers_at.is_some() && state.recovers_at == data["metrics"]["n"].as_f64() {
         state.status = None;
     }
-    let status = state.status.map_or(wanted, f64::from).to_string();
+    let status = state.status.map_or(requested_status, f64::from).to_string();
+
     // Echo the credentials, as a careless server might.
-    let said = format!(
+    let echo = format!(
         "no, {}",
         headers.get("authorization").map_or("", String::as_str)
     );
@@ -98,11 +101,11 @@ fn serve_request(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Opt
             data,
         });
     }
-    let answer = format!(
-        "HTTP/1.1 {status} So\r\ncontent-length: {}\r\n\r\n{said}",
-        said.len()
+    let response = format!(
+        "HTTP/1.1 {status} So\r\ncontent-length: {}\r\n\r\n{echo}",
+        echo.len()
     );
-    stream.get_mut().write_all(answer.as_bytes()).ok()
+    stream.get_mut().write_all(response.as_bytes()).ok()
 }
 
 fn is_signed(taken: &AcceptedRequest, key: &[u8]) -> bool {

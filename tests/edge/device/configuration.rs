@@ -61,6 +61,7 @@ fn a_device_confirms_a_good_configuration_and_rolls_back_each_kind_of_bad_one() 
     fleet.write("apply", APPLY);
     fleet.write("health", HEALTH);
     let port = start_proxy(fleet.node.at.mqtts, fleet.path("cut"));
+
     // The deadline is short only where it is meant to expire.
     let start = |deadline: &str| {
         let hooks = "--on-config 'sh apply' --health-check 'sh health' --healthy-for 0s";
@@ -69,23 +70,26 @@ fn a_device_confirms_a_good_configuration_and_rolls_back_each_kind_of_bad_one() 
             &format!("--mqtt localhost:{port} {hooks} --confirm-within {deadline}"),
         )
     };
+
     let activate = |version: &str| {
         fleet.apply(&format!(
             "kind: configuration\nname: cams\nspec:\n  active: {version}\n  versions:{VERSIONS}"
         ));
     };
+
     let file =
         || serde_json::from_str::<Value>(&fleet.read("cam/config/device_config.json")).unwrap();
     let shadow = "devices/cam/shadows/config";
-    let goes_back = |version: &str, words: &str| {
-        let told = fleet.wait_for_api(shadow, "/reported/config_error/version", version);
-        let reported = &told["reported"];
+
+    let assert_rolled_back = |version: &str, reason: &str| {
+        let response = fleet.wait_for_api(shadow, "/reported/config_error/version", version);
+        let reported = &response["reported"];
         assert!(
             reported["config_error"]["reason"]
                 .as_str()
                 .unwrap()
-                .contains(words),
-            "{told}"
+                .contains(reason),
+            "{response}"
         );
         assert_eq!(
             (&reported["version"], &file()["config_version"]),
@@ -108,9 +112,9 @@ fn a_device_confirms_a_good_configuration_and_rolls_back_each_kind_of_bad_one() 
     fleet.run("umbel-edge --dir cam status");
 
     fleet.apply("{kind: rollout, name: next, spec: {targets: {devices: [cam]}, action: {configuration: {name: cams, version: v1.1}}}}");
-    let told = fleet.wait_for_api("rollouts/next/executions", "/items/0/status", "failed");
-    assert!(told.to_string().contains("no such mode"), "{told}");
-    goes_back("v1.1", "no such mode");
+    let response = fleet.wait_for_api("rollouts/next/executions", "/items/0/status", "failed");
+    assert!(response.to_string().contains("no such mode"), "{response}");
+    assert_rolled_back("v1.1", "no such mode");
     fleet.fails(
         "umbel-edge --dir cam status",
         1,
@@ -120,9 +124,9 @@ fn a_device_confirms_a_good_configuration_and_rolls_back_each_kind_of_bad_one() 
 
     let agent = start("6s");
     activate("v1.2");
-    goes_back("v1.2", "no frames");
+    assert_rolled_back("v1.2", "no frames");
     activate("v1.3");
-    goes_back("v1.3", "the server is unreachable");
+    assert_rolled_back("v1.3", "the server is unreachable");
     drop(agent);
     assert_eq!(fleet.read("applied").matches("v1.1").count(), 1);
 
@@ -148,16 +152,17 @@ fn a_device_confirms_a_good_configuration_and_rolls_back_each_kind_of_bad_one() 
         fleet.wait_for_status("cam", "/configuration/on_trial", Value::Null);
         assert_eq!(file()["config_version"], "v1.0");
     }
-    let _agent = start("10m");
-    goes_back("v1.4", "twice");
 
-    let home = file()["broker_url"].clone();
+    let _agent = start("10m");
+    assert_rolled_back("v1.4", "twice");
+
+    let broker_url = file()["broker_url"].clone();
     activate("v2.0");
-    let told = fleet.wait_for_api(shadow, "/reported/version", "v2.0");
-    assert_eq!(told["reported"], told["desired"]);
+    let response = fleet.wait_for_api(shadow, "/reported/version", "v2.0");
+    assert_eq!(response["reported"], response["desired"]);
     assert_eq!(
         (&file()["light"], &file()["broker_url"]),
-        (&json!({"level": 4}), &home)
+        (&json!({"level": 4}), &broker_url)
     );
     fleet.run("umbel-edge --dir cam status");
 }

@@ -18,10 +18,10 @@ use super::Fleet;
 fn an_application_uses_shadows_and_survives_its_own_panics() {
     let fleet = Fleet::start();
     fleet.provision("lamp");
-    let (tell, deltas) = mpsc::sync_channel(8);
+    let (sender, deltas) = mpsc::sync_channel(8);
     let client = Client::builder(fleet.path("lamp"))
         .on_delta(Some("light"), move |delta| {
-            tell.send(delta.clone()).unwrap();
+            sender.send(delta.clone()).unwrap();
         })
         .on_command(|_| panic!("a bug of the application"))
         .start()
@@ -35,6 +35,7 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
         deltas.recv_timeout(TEST_TIMEOUT).unwrap(),
         json!({"on": true})
     );
+
     let refused = client.update_shadow(None, json!(7));
     assert!(
         matches!(refused, Err(Error::Refused { status: 400, .. })),
@@ -66,6 +67,7 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
     let id = client.send(&Item::event(json!({})).unwrap()).unwrap();
     client.flush(TEST_TIMEOUT).unwrap();
     fleet.wait_for_api("devices/quiet/events", "/items/0/id", id);
+
     client
         .send(&Item::telemetry(json!({"volts": 5})).unwrap())
         .unwrap();
@@ -74,7 +76,7 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
             .status()
             .unwrap()
             .delivery_error
-            .filter(|why| why.contains("no MQTT"))
+            .filter(|error| error.contains("no MQTT"))
     });
     assert_eq!(client.queue().stats().unwrap().items, 1);
 }
@@ -83,20 +85,21 @@ fn an_application_uses_shadows_and_survives_its_own_panics() {
 fn a_batch_stays_queued_until_acknowledged_and_retry_after_is_honored() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let one = "{\"accepted\": 1}";
-    let answers = [
+    let accepted = "{\"accepted\": 1}";
+    let responses = [
         ("404 X", ""),
         ("429 X\r\nRetry-After: 1", ""),
         ("200 X", "<html>Welcome to our hotel</html>"),
         ("413 X", ""),
-        ("200 X", one),
+        ("200 X", accepted),
         ("413 X", ""),
         ("403 X", ""),
         ("400 X", "<html>No required SSL certificate was sent</html>"),
-        ("200 X", one),
+        ("200 X", accepted),
     ];
+
     let server = thread::spawn(move || {
-        answers.map(|(head, body)| {
+        responses.map(|(head, body)| {
             let (stream, _) = listener.accept().unwrap();
             let mut reader = BufReader::new(&stream);
             let lines = reader.by_ref().lines().map_while(Result::ok);
@@ -104,18 +107,20 @@ fn a_batch_stays_queued_until_acknowledged_and_retry_after_is_honored() {
             let length = lines
                 .iter()
                 .find_map(|line| line.strip_prefix("content-length: "));
-            let mut asked = vec![0; length.map_or(0, |length| length.parse().unwrap())];
-            reader.read_exact(&mut asked).unwrap();
-            let (at, length) = (Instant::now(), body.len());
+            let mut received = vec![0; length.map_or(0, |length| length.parse().unwrap())];
+            reader.read_exact(&mut received).unwrap();
+
+            let (received_at, length) = (Instant::now(), body.len());
             write!(
                 &stream,
                 "HTTP/1.1 {head}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
             )
             .unwrap();
-            let asked: Value = serde_json::from_slice(&asked).unwrap_or_default();
-            let events = asked["events"].as_array().into_iter().flatten();
+
+            let received: Value = serde_json::from_slice(&received).unwrap_or_default();
+            let events = received["events"].as_array().into_iter().flatten();
             (
-                at,
+                received_at,
                 events
                     .map(|event| event["id"].as_str().unwrap())
                     .collect::<String>(),
@@ -124,17 +129,17 @@ fn a_batch_stays_queued_until_acknowledged_and_retry_after_is_honored() {
     });
 
     let folder = tempfile::tempdir().unwrap();
-    let soon = Duration::from_millis(10);
+    let backoff = Duration::from_millis(10);
     let builder = Client::builder(folder.path()).device_id("box").server(&url);
-    let client = builder.backoff(soon, soon).start().unwrap();
+    let client = builder.backoff(backoff, backoff).start().unwrap();
     let events = ["a", "b", "c"].map(|id| Item::event(json!({ "id": id })).unwrap());
     client.queue().push_all(&events).unwrap();
     client.flush(TEST_TIMEOUT).unwrap();
 
-    let asked = server.join().unwrap();
-    assert!(asked[2].0 - asked[1].0 >= Duration::from_secs(1));
+    let received = server.join().unwrap();
+    assert!(received[2].0 - received[1].0 >= Duration::from_secs(1));
     assert_eq!(
-        asked.map(|(_, ids)| ids),
+        received.map(|(_, ids)| ids),
         ["", "abc", "abc", "abc", "a", "b", "c", "c", "c"]
     );
     assert_eq!(client.queue().dead_letters().unwrap()[0].entry.id, "b");

@@ -89,13 +89,13 @@ impl Fleet {
     }
 
     /// Asserts that a command exits with `code` and prints `words`.
-    fn fails(&self, line: &str, code: i32, words: &str) {
-        let done = self.attempt(line);
-        let said = done.out + &done.error;
+    fn fails(&self, line: &str, code: i32, expected: &str) {
+        let outcome = self.attempt(line);
+        let output = outcome.out + &outcome.error;
         assert!(
-            done.code == Some(code) && said.contains(words),
-            "{line}\n{:?}: {said}",
-            done.code
+            outcome.code == Some(code) && output.contains(expected),
+            "{line}\n{:?}: {output}",
+            outcome.code
         );
     }
 
@@ -129,8 +129,8 @@ impl Fleet {
     }
 
     fn status(&self, device: &str) -> Value {
-        let told = self.attempt(&format!("umbel-edge --dir {device} status --json"));
-        serde_json::from_str(&told.out).expect(&told.error)
+        let outcome = self.attempt(&format!("umbel-edge --dir {device} status --json"));
+        serde_json::from_str(&outcome.out).expect(&outcome.error)
     }
 
     /// Waits until the device's status has `value` at `pointer`.
@@ -145,8 +145,8 @@ impl Fleet {
     fn wait_for_api(&self, path: &str, pointer: &str, value: impl Into<Value>) -> Value {
         let value = value.into();
         eventually(format!("{path} has {value} at {pointer}"), || {
-            let answer = self.node.http("GET", &format!("/api/v1/{path}"), &[], b"");
-            Some(answer.json()).filter(|told| told.pointer(pointer) == Some(&value))
+            let response = self.node.http("GET", &format!("/api/v1/{path}"), &[], b"");
+            Some(response.json()).filter(|body| body.pointer(pointer) == Some(&value))
         })
     }
 }

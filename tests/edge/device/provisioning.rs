@@ -65,7 +65,7 @@ fn with_factories() -> Fleet {
 #[expect(clippy::too_many_lines, reason = "one scenario, to share one node")]
 fn every_provisioning_method_yields_an_identity_that_connects_and_renews() {
     let fleet = with_factories();
-    let doors = [
+    let methods = [
         (
             "by-bootstrap",
             format!("by-bootstrap {BATCH} --type camera"),
@@ -81,8 +81,9 @@ fn every_provisioning_method_yields_an_identity_that_connects_and_renews() {
             "--own --cert acme/by-maker.pem --key acme/old-format.key".to_owned(),
         ),
     ];
-    for (device, door) in &doors {
-        let provision = format!("umbel-edge --dir {device} provision {door} $TO");
+
+    for (device, arguments) in &methods {
+        let provision = format!("umbel-edge --dir {device} provision {arguments} $TO");
         // Fail the last file write, after the server has responded.
         let obstacle = format!("{device}/certs/device.pem.new");
         fleet.fails(
@@ -96,8 +97,9 @@ fn every_provisioning_method_yields_an_identity_that_connects_and_renews() {
             fleet.fails(&provision, 2, "device.pem");
             fleet.run(r#"sed -i 's/Token": "/&old/' by-claim/certs/claims.json"#);
         }
-        let said = fleet.run(&format!("rmdir {obstacle}; {provision}"));
-        assert!(said.starts_with(&format!("{device} is provisioned")));
+
+        let stdout = fleet.run(&format!("rmdir {obstacle}; {provision}"));
+        assert!(stdout.starts_with(&format!("{device} is provisioned")));
         let certificate = fleet.read(&format!("{device}/certs/device.pem"));
         assert!(fleet.run(&provision).contains("was provisioned already"));
         assert_eq!(fleet.read(&format!("{device}/certs/device.key")), key);
@@ -105,13 +107,14 @@ fn every_provisioning_method_yields_an_identity_that_connects_and_renews() {
             fleet.read(&format!("{device}/certs/device.pem")),
             certificate
         );
-        let file = fs::metadata(fleet.path(&format!("{device}/certs/device.key")));
-        assert_eq!(file.unwrap().permissions().mode() & 0o777, 0o600);
+        let metadata = fs::metadata(fleet.path(&format!("{device}/certs/device.key")));
+        assert_eq!(metadata.unwrap().permissions().mode() & 0o777, 0o600);
     }
+
     fleet.run(&format!(
         "umbel device --dir by-umbel register by-umbel {BATCH} $TO"
     ));
-    let devices: Vec<&str> = doors
+    let devices: Vec<&str> = methods
         .iter()
         .map(|(device, _)| *device)
         .chain(["by-umbel"])
@@ -151,10 +154,11 @@ fn every_provisioning_method_yields_an_identity_that_connects_and_renews() {
     );
     fleet.fails("umbel-edge --dir by-est run", 1, "in use");
     fleet.fails("umbel-edge --dir copy run", 3, "not provisioned");
+
     fleet.run("umbel ctl certificate revoke --device by-token");
     eventually("the status reports the revocation", || {
-        let told = fleet.attempt("umbel-edge --dir by-token status");
-        (told.code == Some(1) && told.out.contains("revoked")).then_some(())
+        let status = fleet.attempt("umbel-edge --dir by-token status");
+        (status.code == Some(1) && status.out.contains("revoked")).then_some(())
     });
 }
 
@@ -214,12 +218,13 @@ fn renewal_uses_server_time_and_keeps_the_old_certificate_until_the_new_one_work
     let clock = Clock::create(fleet.node.folder()).unwrap();
     fleet.provision("young");
     fleet.provision("due");
+
     fleet.write("client.ext", "extendedKeyUsage = clientAuth\n");
     clock.set(-25 * DAY).unwrap();
     let sign = "openssl req -new -key due/certs/device.key -subj /CN=due |
                 openssl x509 -req -days 30 -extfile client.ext -CA data/ca/ca.pem -CAkey data/ca/ca.key -out due/certs/device.pem";
     umbel_testbed::run_checked(fleet.shell(sign).envs(clock.environment())).unwrap();
-    let (old, young) = (
+    let (old, young_pem) = (
         fleet.read("due/certs/device.pem"),
         fleet.read("young/certs/device.pem"),
     );
@@ -230,9 +235,13 @@ fn renewal_uses_server_time_and_keeps_the_old_certificate_until_the_new_one_work
     eventually("the certificate is renewed", || {
         (fleet.read("due/certs/device.pem") != old).then_some(())
     });
+
     let mut status = fleet.shell("umbel-edge --dir due status");
-    let told = umbel_tests::outcome(status.envs(clock.environment()), "");
-    assert!(told.out.contains(" days behind the server's"), "{told:?}");
+    let outcome = umbel_tests::outcome(status.envs(clock.environment()), "");
+    assert!(
+        outcome.out.contains(" days behind the server's"),
+        "{outcome:?}"
+    );
     drop(agent);
 
     // Simulate a power failure after the server saw the new certificate and before it was
@@ -261,5 +270,5 @@ fn renewal_uses_server_time_and_keeps_the_old_certificate_until_the_new_one_work
     );
     fleet.run("umbel-edge --dir young send event {}");
     fleet.wait_for_status("young", "/queue/delivered", 1);
-    assert_eq!(fleet.read("young/certs/device.pem"), young);
+    assert_eq!(fleet.read("young/certs/device.pem"), young_pem);
 }

@@ -20,6 +20,7 @@ fn offline_items_arrive_in_order_and_rejected_items_do_not_block() {
     let fleet = Fleet::start();
     fleet.provision("box");
     let offline = fleet.agent("box", "--server $NOWHERE --mqtt $NOWHERE");
+
     fleet.write(
         "windows.json",
         "\u{feff}[\r\n  {\"id\": \"b\", \"at\": \"2026-13-45\"},\r\n  {\"id\": \"c\"}\r\n]\r\n",
@@ -39,16 +40,18 @@ fn offline_items_arrive_in_order_and_rejected_items_do_not_block() {
         2,
         "line 2",
     );
+
     // Queue an event while the clock is unset.
     let clock = Clock::create(fleet.node.folder()).unwrap();
     clock.set(-15_000 * 86_400).unwrap();
-    let mut unset = fleet.shell("umbel-edge --dir box send event '{\"id\": \"e\"}'");
-    assert_eq!(outcome(unset.envs(clock.environment()), "").out, "e\n");
+    let mut command = fleet.shell("umbel-edge --dir box send event '{\"id\": \"e\"}'");
+    assert_eq!(outcome(command.envs(clock.environment()), "").out, "e\n");
+
     umbel_tests::eventually("the status reports the connection error", || {
-        let told = fleet.attempt("umbel-edge --dir box status");
-        (told.code == Some(1)
-            && told.out.contains("11 waiting")
-            && told.out.contains("cannot be reached"))
+        let output = fleet.attempt("umbel-edge --dir box status");
+        (output.code == Some(1)
+            && output.out.contains("11 waiting")
+            && output.out.contains("cannot be reached"))
         .then_some(())
     });
     drop(offline);
@@ -64,6 +67,7 @@ fn offline_items_arrive_in_order_and_rejected_items_do_not_block() {
         ),
         (&8.into(), &3.into())
     );
+
     let events = arrivals(&fleet, "box");
     assert_eq!(
         events.iter().map(|event| &event["id"]).collect::<Vec<_>>(),
@@ -80,15 +84,16 @@ fn offline_items_arrive_in_order_and_rejected_items_do_not_block() {
         events[3]["at"].as_str() > events[0]["at"].as_str(),
         "{events:?}"
     );
+
     fleet.wait_for_api("devices/box/shadows/lights", "/reported/on", true);
     umbel_tests::eventually("the metrics are there", || {
-        let told = fleet.node.get("/api/v1/devices/box/metrics").to_string();
-        (told.contains("volts") && told.contains("amps")).then_some(())
+        let output = fleet.node.get("/api/v1/devices/box/metrics").to_string();
+        (output.contains("volts") && output.contains("amps")).then_some(())
     });
 
-    let letters = fleet.run("umbel-edge --dir box dead-letters");
-    for words in ["`at` must be", "answers 403", "answers 413"] {
-        assert!(letters.contains(words), "{words}");
+    let dead_letters = fleet.run("umbel-edge --dir box dead-letters");
+    for expected in ["`at` must be", "answers 403", "answers 413"] {
+        assert!(dead_letters.contains(expected), "{expected}");
     }
     fleet.fails("umbel-edge --dir box status", 1, "dead letters: 3");
     fleet.run("umbel-edge --dir box dead-letters --clear");

@@ -11,21 +11,27 @@ use super::{SiteFixture, get, plan, shell, shell_error, shell_ok, write};
 /// Provisions a device on a node. Returns the path of its certificate and key, without the
 /// extension.
 fn enrol(node: &Member, device: &str) -> String {
-    let request = format!(
+    let csr_command = format!(
         "openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {device}.key -subj /CN={device}"
     );
-    let wish = json!({"device_id": device, "csr": shell_ok(node, &request)}).to_string();
+    let request = json!({"device_id": device, "csr": shell_ok(node, &csr_command)}).to_string();
     let json = [("content-type", "application/json")];
-    let made = node
-        .http("POST", "/api/v1/devices/register", &json, wish.as_bytes())
+    let response = node
+        .http(
+            "POST",
+            "/api/v1/devices/register",
+            &json,
+            request.as_bytes(),
+        )
         .unwrap();
-    assert_eq!(made.status, 201, "{}", made.text());
-    let pair = node.folder().join(device).display().to_string();
-    for (member, ending) in [("device_cert", "pem"), ("ca_chain", "trusted")] {
-        let pem = BASE64.decode(made.json()["certificate"][member].as_str().unwrap());
-        fs::write(format!("{pair}.{ending}"), pem.unwrap()).unwrap();
+    assert_eq!(response.status, 201, "{}", response.text());
+
+    let stem = node.folder().join(device).display().to_string();
+    for (field, extension) in [("device_cert", "pem"), ("ca_chain", "trusted")] {
+        let pem = BASE64.decode(response.json()["certificate"][field].as_str().unwrap());
+        fs::write(format!("{stem}.{extension}"), pem.unwrap()).unwrap();
     }
-    pair
+    stem
 }
 
 /// Returns whether a node accepts a certificate.
@@ -157,24 +163,26 @@ fn a_revocation_at_a_site_that_has_not_seen_the_move_counts_and_a_ban_is_logged(
 #[test]
 #[ignore = "system: needs curl, Mosquitto and OpenSSL"]
 fn a_device_with_a_bootstrap_certificate_is_provisioned_at_a_site() {
-    let pair = SiteFixture::start();
-    let (site, cloud) = (pair.site(), pair.cloud());
+    let fixture = SiteFixture::start();
+    let (site, cloud) = (fixture.site(), fixture.cloud());
     shell_ok(cloud, "umbel ca --dir factory init --name Factory");
     shell_ok(cloud, "umbel ca --dir factory issue batch --out factory");
     shell_ok(cloud, "umbel ca --dir factory import factory --bootstrap");
-    pair.join("");
-    pair.sync();
+    fixture.join("");
+    fixture.sync();
+
     let batch = cloud.folder().join("factory/batch").display().to_string();
-    let call = format!(
+    let curl = format!(
         "curl -fsS --cacert ../ca/ca.pem --cert {batch}.pem --key {batch}.key -H 'Content-Type: application/json' \
          -d @wish.json https://localhost:{}/api/v1/devices/register",
         site.listener_address("api").port()
     );
-    let request = "openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout cam.key -subj /CN=cam";
-    let wish = json!({"device_id": "cam", "csr": shell_ok(site, request)});
-    fs::write(site.folder().join("wish.json"), wish.to_string()).unwrap();
+    let csr_command = "openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout cam.key -subj /CN=cam";
+    let request = json!({"device_id": "cam", "csr": shell_ok(site, csr_command)});
+    fs::write(site.folder().join("wish.json"), request.to_string()).unwrap();
+
     eventually("the site provisions the device", || {
-        shell(site, &call).code.filter(|code| *code == 0)
+        shell(site, &curl).code.filter(|code| *code == 0)
     });
     assert!(!accepts(site, &batch));
 }
@@ -182,37 +190,40 @@ fn a_device_with_a_bootstrap_certificate_is_provisioned_at_a_site() {
 #[test]
 #[ignore = "system: needs curl"]
 fn a_site_joins_only_the_cloud_that_made_its_token() {
-    let (pair, other) = (SiteFixture::start(), Cluster::with(plan(1)));
-    let token = pair.token();
-    let elsewhere = format!(
+    let (fixture, other) = (SiteFixture::start(), Cluster::with(plan(1)));
+    let token = fixture.token();
+    let other_url = format!(
         "https://localhost:{}",
         other.node(0).listener_address("api").port()
     );
-    let why = shell_error(
-        pair.site(),
-        &format!("umbel ctl sites join {token} --cloud {elsewhere}"),
+    let error = shell_error(
+        fixture.site(),
+        &format!("umbel ctl sites join {token} --cloud {other_url}"),
     );
-    assert!(why.contains("certificate"), "{why}");
+    assert!(error.contains("certificate"), "{error}");
+
     assert!(
         shell_error(
-            pair.site(),
+            fixture.site(),
             &format!("umbel ctl sites join {}", &token[..60])
         )
         .contains("cut off")
     );
     assert!(
-        shell_error(pair.cloud(), &format!("umbel ctl sites join {token}"))
+        shell_error(fixture.cloud(), &format!("umbel ctl sites join {token}"))
             .contains("cannot be a site")
     );
-    assert_eq!(get(pair.site(), "site-links")["items"], json!([]));
-    let call = format!(
+    assert_eq!(get(fixture.site(), "site-links")["items"], json!([]));
+
+    let curl = format!(
         "curl -sS --cacert ../ca/ca.pem -H 'Authorization: Bearer guess' --data-binary $'\\x01\\x02' {}/api/v1/sites/hq/exchange",
-        pair.line.url()
+        fixture.line.url()
     );
-    assert!(shell_ok(pair.cloud(), &call).contains("does not know this site"));
-    shell_ok(pair.site(), &format!("umbel ctl sites join {token}"));
-    for node in [pair.site(), pair.cloud()] {
-        let told = node.log() + &shell_ok(node, "umbel ctl audit -o json");
-        assert!(told.contains("site-") && !told.contains(&token[token.len() - 40..]));
+    assert!(shell_ok(fixture.cloud(), &curl).contains("does not know this site"));
+
+    shell_ok(fixture.site(), &format!("umbel ctl sites join {token}"));
+    for node in [fixture.site(), fixture.cloud()] {
+        let logs = node.log() + &shell_ok(node, "umbel ctl audit -o json");
+        assert!(logs.contains("site-") && !logs.contains(&token[token.len() - 40..]));
     }
 }

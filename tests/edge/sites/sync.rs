@@ -78,11 +78,12 @@ fn existing_data_syncs_on_join(pair: &SiteFixture) {
     assert!(shell_error(cloud, "umbel ctl sites sync").contains("do this at the site"));
 }
 
-fn concurrent_changes_merge_per_field(pair: &SiteFixture) {
-    let (site, cloud) = (pair.site(), pair.cloud());
-    let mut door = site.connect(Session::new("door"));
-    door.subscribe("$aws/things/door/shadow/update/delta", 1);
-    pair.line.cut();
+fn concurrent_changes_merge_per_field(fixture: &SiteFixture) {
+    let (site, cloud) = (fixture.site(), fixture.cloud());
+    let mut device = site.connect(Session::new("door"));
+    device.subscribe("$aws/things/door/shadow/update/delta", 1);
+
+    fixture.line.cut();
     site.update_with_retry("door", &json!({"mode": "night", "volume": 3}));
     write(
         site,
@@ -97,6 +98,7 @@ fn concurrent_changes_merge_per_field(pair: &SiteFixture) {
         &json!({"tags": {"by": "site"}}),
     );
     write(site, "POST", FACES, &face("ada", 0.25));
+
     cloud.update_with_retry("door", &json!({"mode": "away"}));
     write(
         cloud,
@@ -105,26 +107,33 @@ fn concurrent_changes_merge_per_field(pair: &SiteFixture) {
         &json!({"tags": {"owner": "cloud"}}),
     );
     write(cloud, "POST", FACES, &face("ada", 0.125));
-    assert!(shell_error(site, "umbel ctl sites sync").contains(&pair.line.url()));
+
+    assert!(shell_error(site, "umbel ctl sites sync").contains(&fixture.line.url()));
     assert_eq!(
         (link(site)["state"].clone(), link(cloud)["to_send"].clone()),
         (json!("failing"), json!(3))
     );
-    pair.line.restore();
-    pair.sync();
+    fixture.line.restore();
+    fixture.sync();
 
     let merged = json!({"desired": {"mode": "away", "volume": 3}, "reported": {"open": true}});
-    assert_eq!(pair.shadow("door"), merged);
+    assert_eq!(fixture.shadow("door"), merged);
     assert_eq!(
-        pair.both("devices/door", record)[2],
+        fixture.both("devices/door", record)[2],
         json!({"by": "site", "owner": "cloud"})
     );
-    while !door.message(TEST_TIMEOUT).unwrap().payload.contains("away") {}
+    while !device
+        .message(TEST_TIMEOUT)
+        .unwrap()
+        .payload
+        .contains("away")
+    {}
     assert_eq!(
-        pair.conflicts("device=door"),
+        fixture.conflicts("device=door"),
         [json!(["shadow", "/desired/mode", "later", "away", "night"])]
     );
-    let ada = pair.both(&format!("{FACES}/ada"), |one| one["embedding"].clone());
+
+    let ada = fixture.both(&format!("{FACES}/ada"), |entry| entry["embedding"].clone());
     let log = shell_ok(cloud, "umbel ctl sites conflicts -o json");
     assert!(
         log.contains("faces/ada") && !log.contains(&ada.as_str().unwrap()[..16]),
@@ -135,7 +144,7 @@ fn concurrent_changes_merge_per_field(pair: &SiteFixture) {
         link(cloud)["last_error"]["message"]
             .as_str()
             .unwrap()
-            .contains(&pair.line.url())
+            .contains(&fixture.line.url())
     );
 }
 

@@ -23,10 +23,11 @@ fn credentials(service: SocketAddr) -> Value {
 fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
     let dev = Dev::start(&[]);
     let (api, service) = (dev.api(), dev.at("f2_certificates"));
-    let ask = |method, path, body: &str| {
+    let call = |method, path, body: &str| {
         request(service, method, path, &[JSON], body.as_bytes()).unwrap()
     };
-    assert_eq!(ask("GET", "/health", "").json()["status"], "ok");
+    assert_eq!(call("GET", "/health", "").json()["status"], "ok");
+
     for mac in [
         MAC,
         "02-00-5e-10-00-a1",
@@ -41,7 +42,7 @@ fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
         );
     }
     for body in ["{}", "", "[]", r#"{"mac":5}"#] {
-        assert_eq!(ask("POST", "/issue", body).status, 422, "{body}");
+        assert_eq!(call("POST", "/issue", body).status, 422, "{body}");
     }
 
     api.send("PUT", "devices/02005e1000c3", &json!({"type": "lock"}));
@@ -52,19 +53,21 @@ fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
     );
 
     let mut first = issue(service, COLONS).json();
-    let members: Vec<_> = first.as_object().unwrap().keys().collect();
+    let fields: Vec<_> = first.as_object().unwrap().keys().collect();
     assert_eq!(
-        members,
+        fields,
         ["ca_cert", "client_cert", "expires_at", "mac", "private_key"]
     );
+
     let text = outcome(
         Command::new("openssl").args(["x509", "-noout", "-text"]),
         first["client_cert"].as_str().unwrap(),
     );
     let text = text.out.replace(' ', "");
-    for words in ["(2048bit)", "sha256WithRSAEncryption", "CN=02005e1000a1"] {
-        assert!(text.contains(words), "{words}: {text}");
+    for expected in ["(2048bit)", "sha256WithRSAEncryption", "CN=02005e1000a1"] {
+        assert!(text.contains(expected), "{expected}: {text}");
     }
+
     let time = |text: &Value| Timestamp::parse(text.as_str().unwrap()).unwrap();
     let log = || api.get("provisioning/log")["items"].take();
     let entry = eventually("the issuance is logged", || {
@@ -83,16 +86,18 @@ fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
             / 86_400,
         365
     );
+
     first["mac"] = COLONS.to_uppercase().into();
     assert_eq!(issue(service, &COLONS.to_uppercase()).json(), first);
 
-    let known = api.get(&format!("devices/{MAC}/certificates"));
-    let id = known["items"][0]["id"].as_str().unwrap();
+    let certificates = api.get(&format!("devices/{MAC}/certificates"));
+    let id = certificates["items"][0]["id"].as_str().unwrap();
     api.ctl(&["certificate", "deactivate", id]);
     assert_eq!(issue(service, COLONS).status, 403);
     api.ctl(&["certificate", "revoke", id]);
     let second = credentials(service);
     assert_ne!(second["private_key"], first["private_key"]);
+
     api.ctl(&["certificate", "revoke", "--device", MAC, "--until", "1d"]);
     assert_eq!(issue(service, COLONS).status, 403);
     api.send(
@@ -108,13 +113,13 @@ fn a_controller_gets_the_same_certificate_until_it_is_revoked() {
         .lines()
         .nth(3)
         .unwrap();
-    let found = outcome(
+    let grep = outcome(
         Command::new("grep")
             .args(["-rlF", "-e", line])
             .arg(dev.folder.path()),
         "",
     );
-    assert_eq!(found.out, "", "no plaintext key in the data or the log");
+    assert_eq!(grep.out, "", "no plaintext key in the data or the log");
 }
 
 #[test]
@@ -139,20 +144,22 @@ fn all_nodes_return_the_same_certificate_and_decode_with_the_latest_metadata() {
         more: "[f2_certificates]\nbind = \"127.0.0.1:0\"\n",
         ..ClusterOptions::default()
     });
+
     let services: Vec<_> = cluster
         .running()
         .map(|node| node.listener_address("f2_certificates"))
         .collect();
-    let asked: Vec<_> = services
+    let issuance: Vec<_> = services
         .repeat(2)
         .into_iter()
-        .map(|at| thread::spawn(move || credentials(at).to_string()))
+        .map(|address| thread::spawn(move || credentials(address).to_string()))
         .collect();
-    let told: BTreeSet<_> = asked
+    let issued: BTreeSet<_> = issuance
         .into_iter()
-        .map(|asked| asked.join().unwrap())
+        .map(|issuance| issuance.join().unwrap())
         .collect();
-    assert_eq!(told.len(), 1);
+    assert_eq!(issued.len(), 1);
+
     let api = |cluster: &Cluster, n| Api(cluster.node(n).listener_address("http"));
     // Retry, because a shard may lack an owner on a busy machine. The changes are idempotent.
     let change = |api: Api, method: &str, path: &str, body: &Value| {
@@ -163,7 +170,8 @@ fn all_nodes_return_the_same_certificate_and_decode_with_the_latest_metadata() {
                 .then_some(())
         });
     };
-    let decodes = |cluster: &Cluster, n, wanted: f64| {
+
+    let assert_decodes = |cluster: &Cluster, n, expected: f64| {
         let mut client = Session::new("gateway");
         eventually("the gateway connects", || {
             (client.try_open(cluster.node(n).listener_address("mqtt")) == Some(0)).then_some(())
@@ -171,12 +179,13 @@ fn all_nodes_return_the_same_certificate_and_decode_with_the_latest_metadata() {
         eventually("one frame is accepted", || {
             (client.publish(SENSOR, &frame(WARM).to_string()) == 0).then_some(())
         });
-        eventually(format!("node {n} decodes {wanted}"), || {
-            (api(cluster, n).latest(5, "Temperature") == Some(wanted)).then_some(())
+        eventually(format!("node {n} decodes {expected}"), || {
+            (api(cluster, n).latest(5, "Temperature") == Some(expected)).then_some(())
         });
     };
+
     change(api(&cluster, 0), "POST", "controller-metadata", &tables());
-    decodes(&cluster, 1, 24.5);
+    assert_decodes(&cluster, 1, 24.5);
     let mut point = tables()["datapoints"][0].take();
     point["decimals"] = 1.into();
     change(
@@ -185,7 +194,7 @@ fn all_nodes_return_the_same_certificate_and_decode_with_the_latest_metadata() {
         "controller-metadata/datapoints/1",
         &point,
     );
-    decodes(&cluster, 1, 245.0);
+    assert_decodes(&cluster, 1, 245.0);
 
     for n in cluster.indices() {
         cluster.node_mut(n).kill();
@@ -194,7 +203,7 @@ fn all_nodes_return_the_same_certificate_and_decode_with_the_latest_metadata() {
         cluster.node_mut(n).start();
     }
     assert!(
-        told.contains(
+        issued.contains(
             &credentials(cluster.node(2).listener_address("f2_certificates")).to_string()
         )
     );

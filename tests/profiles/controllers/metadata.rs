@@ -149,7 +149,8 @@ fn permissions_are_enforced(dev: &Dev) {
         .json()
     };
     put("users/anna", json!({"roles": ["operator"]}));
-    let as_one = |name: &str, spec: Value| {
+
+    let caller_for = |name: &str, spec: Value| {
         let bearer = format!(
             "Bearer {}",
             put(&format!("tokens/{name}"), spec)["token"]
@@ -165,8 +166,9 @@ fn permissions_are_enforced(dev: &Dev) {
             )
         }
     };
-    let viewer = as_one("viewer", json!({"user": "anna", "roles": ["viewer"]}));
-    let local = as_one("hq", json!({"user": "anna", "devices": "site:hq"}));
+
+    let viewer = caller_for("viewer", json!({"user": "anna", "roles": ["viewer"]}));
+    let scoped = caller_for("hq", json!({"user": "anna", "devices": "site:hq"}));
     for path in [
         "controller-metadata",
         "controller-metadata/devices",
@@ -177,16 +179,18 @@ fn permissions_are_enforced(dev: &Dev) {
             text.contains("=1+1") && !text.contains("open-sesame"),
             "{path}: {text}"
         );
-        assert_eq!(local("GET", path).status, 403);
+        assert_eq!(scoped("GET", path).status, 403);
     }
-    for asker in [&viewer, &local] {
-        assert_eq!(asker("POST", "controller-metadata").status, 403);
-        assert_eq!(asker("PUT", "controller-metadata/devices/5").status, 403);
+
+    for caller in [&viewer, &scoped] {
+        assert_eq!(caller("POST", "controller-metadata").status, 403);
+        assert_eq!(caller("PUT", "controller-metadata/devices/5").status, 403);
     }
+
     let wiring = format!("devices/{MAC}/wiring");
-    assert!(local("GET", &wiring).status >= 403);
+    assert!(scoped("GET", &wiring).status >= 403);
     api.send("PATCH", &format!("devices/{MAC}"), &json!({"site": "hq"}));
-    assert_eq!(local("GET", &wiring).json()["deviceid"], 1);
+    assert_eq!(scoped("GET", &wiring).json()["deviceid"], 1);
 }
 
 /// Exceeds a `umbel ctl` batch, a shard page and the usual body size limit.

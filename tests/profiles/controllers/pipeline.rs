@@ -33,6 +33,7 @@ impl Controller {
         for name in PEMS {
             dev.file(name, issued[name].as_str().unwrap());
         }
+
         let mut command = Command::new(venv().join("bin/python"));
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/python/f2_controller.py"));
         command
@@ -44,12 +45,14 @@ impl Controller {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (tell, told) = sync_channel(64);
+
+        let (sender, receiver) = sync_channel(64);
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         std::thread::spawn(move || {
-            lines.try_for_each(|line| tell.send(line.unwrap().parse().unwrap()))
+            lines.try_for_each(|line| sender.send(line.unwrap().parse().unwrap()))
         });
-        let mut this = Self(child, told);
+
+        let mut this = Self(child, receiver);
         assert_eq!(this.next_output(), json!({"connected": true}));
         this.send_instruction(&json!({"subscribe": format!("cmnd/f2-{MAC}/+/+/+")}));
         assert_eq!(this.next_output(), json!({"granted": true}));
@@ -347,6 +350,7 @@ fn the_simulator_runs_without_any_setup() {
             dev.process.ports::<Value>().unwrap().to_string(),
         ),
     );
+
     let mut command = Command::new(program("umbel-loadtest"));
     let _simulator = BackgroundProcess::start(
         command
@@ -360,6 +364,7 @@ fn the_simulator_runs_without_any_setup() {
             ])
             .arg(ports),
     );
+
     let reported = || api.get("devices/aabbccddee02/shadows/$classic")["reported"].take();
     eventually(
         "the second controller has sent every kind of message",
@@ -368,7 +373,7 @@ fn the_simulator_runs_without_any_setup() {
             let value = |connector: usize| {
                 &wiring["connectors"][connector]["pins"][0]["sensor"]["datapoints"][0]["value"]
             };
-            let door = ["door-sensor-1", "exit-button-1", "reader-1", "strike-1"]
+            let door_states = ["door-sensor-1", "exit-button-1", "reader-1", "strike-1"]
                 .map(|name| &state["J2"][name]);
             let others = [
                 value(0),
@@ -376,9 +381,14 @@ fn the_simulator_runs_without_any_setup() {
                 &state["J3"]["motion-sensor-1"],
                 &state["network"],
             ];
-            (!door.iter().chain(&others).any(|said| said.is_null())).then_some(())
+            (!door_states
+                .iter()
+                .chain(&others)
+                .any(|reading| reading.is_null()))
+            .then_some(())
         },
     );
+
     api.ctl(&[
         "command",
         "aabbccddee02",
