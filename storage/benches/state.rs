@@ -20,20 +20,20 @@ const BATCH: u64 = 200;
 
 fn main() {
     let rows = env::args()
-        .find_map(|word| word.parse().ok())
+        .find_map(|arg| arg.parse().ok())
         .unwrap_or(100_000u64);
     let dir = env::args()
-        .skip_while(|word| word != "--dir")
+        .skip_while(|arg| arg != "--dir")
         .nth(1)
         .unwrap_or_else(|| ".".into());
-    let home = tempfile::tempdir_in(&dir).unwrap();
-    let options = StateOptions::new(home.path(), SHARDS);
+    let temp_dir = tempfile::tempdir_in(&dir).unwrap();
+    let options = StateOptions::new(temp_dir.path(), SHARDS);
     let store = StateStore::open(&options).unwrap();
     println!("{rows} rows of 400 bytes in {SHARDS} shards, batches of {BATCH}, in {dir}");
 
     for round in 0..2u8 {
-        let what = if round == 0 { "insert" } else { "overwrite" };
-        timed(what, rows, || {
+        let label = if round == 0 { "insert" } else { "overwrite" };
+        timed(label, rows, || {
             for batch in 0..rows.div_ceil(BATCH) {
                 let shard = shard_of(batch);
                 let writes: Vec<_> = (0..BATCH).map(|n| write(batch, n, round)).collect();
@@ -42,13 +42,14 @@ fn main() {
             }
         });
     }
+
     timed("read", rows, || {
         for batch in 0..rows.div_ceil(BATCH) {
             for n in 0..BATCH {
-                let found = store
+                let value = store
                     .get(shard_of(batch), Table::Shadow, &key(batch, n))
                     .unwrap();
-                assert!(found.is_some());
+                assert!(value.is_some());
             }
         }
     });
@@ -56,6 +57,7 @@ fn main() {
     timed("checkpoint", rows, || {
         drop(store.checkpoint(ShardId(0)).unwrap());
     });
+
     timed("snapshot of all shards", rows, || {
         for shard in 0..SHARDS {
             store.snapshot(ShardId(shard)).unwrap();
@@ -67,6 +69,7 @@ fn main() {
             store.restore(&snapshot).unwrap();
         }
     });
+
     println!(
         "size on disk {} MiB, resident {} MiB",
         store.size_bytes() >> 20,
@@ -79,14 +82,16 @@ fn main() {
     });
 }
 
-fn timed(what: &str, rows: u64, run: impl FnOnce()) {
-    let (at, used) = (Instant::now(), cpu());
+fn timed(label: &str, rows: u64, run: impl FnOnce()) {
+    let started_at = Instant::now();
+    let cpu_seconds = cpu();
     run();
-    let (took, used) = (at.elapsed().as_secs_f64(), cpu() - used);
+    let seconds = started_at.elapsed().as_secs_f64();
+    let cpu_seconds = cpu() - cpu_seconds;
     println!(
-        "{what:>24}: {took:>7.3} s, {:>9.0} rows/s, {:>6.1} us of CPU each",
-        rows as f64 / took,
-        used * 1e6 / rows as f64
+        "{label:>24}: {seconds:>7.3} s, {:>9.0} rows/s, {:>6.1} us of CPU each",
+        rows as f64 / seconds,
+        cpu_seconds * 1e6 / rows as f64
     );
 }
 
@@ -94,7 +99,7 @@ fn timed(what: &str, rows: u64, run: impl FnOnce()) {
 fn cpu() -> f64 {
     let usage = std::fs::read_to_string("/proc/self/stat").unwrap();
     let fields: Vec<&str> = usage.rsplit(") ").next().unwrap().split(' ').collect();
-    let ticks = |at: usize| fields.get(at).unwrap().parse::<f64>().unwrap();
+    let ticks = |index: usize| fields.get(index).unwrap().parse::<f64>().unwrap();
     (ticks(11) + ticks(12)) / 100.0
 }
 

@@ -37,8 +37,8 @@ const GROUPS: u16 = 8;
 const SNAPSHOT_INTERVAL: u64 = 500;
 
 fn main() {
-    let words: Vec<String> = env::args().collect();
-    match words
+    let args: Vec<String> = env::args().collect();
+    match args
         .iter()
         .map(String::as_str)
         .collect::<Vec<_>>()
@@ -78,7 +78,7 @@ fn write(dir: &Path) {
     let (sender, receiver) = mpsc::channel();
     let append = |group: u16, index: u64| {
         let sender = sender.clone();
-        let done: WriteCallback = Box::new(move |outcome: Result<(), _>| {
+        let callback: WriteCallback = Box::new(move |outcome: Result<(), _>| {
             if let Err(error) = outcome {
                 println!("# {error}");
                 exit(3);
@@ -88,9 +88,10 @@ fn write(dir: &Path) {
         log.append(
             GroupId(group.into()),
             vec![(index, data(group, index))],
-            done,
+            callback,
         );
     };
+
     for group in 0..GROUPS {
         append(group, log.range(GroupId(group.into())).end.max(1));
     }
@@ -103,11 +104,11 @@ fn write(dir: &Path) {
         if index % SNAPSHOT_INTERVAL == 0 {
             state.checkpoint(shard).unwrap();
             let snapshot = state.snapshot(shard).unwrap();
-            let upto = snapshot.mark.index;
-            let id = upto.to_le_bytes().to_vec().into();
+            let last_index = snapshot.mark.index;
+            let id = last_index.to_le_bytes().to_vec().into();
             log.purge(
                 GroupId(group.into()),
-                upto,
+                last_index,
                 id,
                 Box::new(|outcome| outcome.unwrap()),
             );
@@ -132,10 +133,13 @@ fn check(dir: &Path) {
             .and_modify(|last: &mut u64| *last = index.max(*last))
             .or_insert(index);
     }
+
     let (log, state) = open(dir);
-    let (mut compared, mut rebuilt) = (0, 0);
+    let mut compared = 0;
+    let mut rebuilt = 0;
     for (group, last) in acknowledged {
-        let (id, shard) = (GroupId(group.into()), ShardId(group));
+        let id = GroupId(group.into());
+        let shard = ShardId(group);
         let range = log.range(id);
         let purged = log
             .meta(id, Meta::Purged)
@@ -148,11 +152,13 @@ fn check(dir: &Path) {
             range.is_empty() || range.start <= purged + 1,
             "group {group}: hole before {range:?}"
         );
+
         let entries = log.read(id, range.clone(), usize::MAX).unwrap();
         for (index, bytes) in &entries {
             assert_eq!(*bytes, data(group, *index), "group {group}");
             compared += 1;
         }
+
         let applied = state.applied(shard).map(|mark| mark.index);
         if applied.is_err() || applied.is_ok_and(|index| index < purged) {
             state
@@ -164,6 +170,7 @@ fn check(dir: &Path) {
         for (index, _) in entries.iter().filter(|(index, _)| *index > from) {
             state.apply(shard, *index, b"", &[row(*index)]).unwrap();
         }
+
         let end = range.end.max(purged + 1);
         for index in end.saturating_sub(100).max(1)..end {
             let key = (index % 100).to_string();
@@ -179,6 +186,7 @@ fn check(dir: &Path) {
             compared += 1;
         }
     }
+
     assert!(compared > 0, "nothing to compare");
     println!("{compared} compared, {rebuilt} shards rebuilt from their snapshot");
 }

@@ -59,6 +59,7 @@ pub fn append_owned(writes: &mut Vec<Write>, offset: u64, mut record: Vec<u8>) -
 pub fn coalesce<'a>(commands: impl Iterator<Item = &'a mut Vec<Write>>) -> Vec<Write> {
     let mut rows: Vec<Write> = Vec::new();
     let mut last_end = 0;
+
     for writes in commands {
         writes.retain_mut(|write| {
             let (Table::Change, Some(end), Operation::Put(bytes)) =

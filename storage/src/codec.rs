@@ -63,25 +63,25 @@ pub fn split_format(bytes: &[u8]) -> Result<(u8, &[u8]), CodecError> {
 
 /// Decodes a body. Trailing bytes are an error.
 pub fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
-    let (value, used) = bincode::serde::decode_from_slice(body, CONFIG)
+    let (value, consumed) = bincode::serde::decode_from_slice(body, CONFIG)
         .map_err(|error| CodecError::Body(error.to_string()))?;
-    reject_trailing_bytes(value, used, body)
+    reject_trailing_bytes(value, consumed, body)
 }
 
 /// Decodes a body into a type that borrows from it. Trailing bytes are an error.
 pub fn decode_borrowed<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, CodecError> {
-    let (value, used) = bincode::serde::borrow_decode_from_slice(body, CONFIG)
+    let (value, consumed) = bincode::serde::borrow_decode_from_slice(body, CONFIG)
         .map_err(|error| CodecError::Body(error.to_string()))?;
-    reject_trailing_bytes(value, used, body)
+    reject_trailing_bytes(value, consumed, body)
 }
 
-fn reject_trailing_bytes<T>(value: T, used: usize, body: &[u8]) -> Result<T, CodecError> {
-    if used == body.len() {
+fn reject_trailing_bytes<T>(value: T, consumed: usize, body: &[u8]) -> Result<T, CodecError> {
+    if consumed == body.len() {
         Ok(value)
     } else {
         Err(CodecError::Body(format!(
             "{} bytes left over",
-            body.len() - used
+            body.len() - consumed
         )))
     }
 }
@@ -89,8 +89,8 @@ fn reject_trailing_bytes<T>(value: T, used: usize, body: &[u8]) -> Result<T, Cod
 /// Decodes a record of the one format given.
 pub fn decode<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Result<T, CodecError> {
     match split_format(bytes)? {
-        (found, body) if found == format => decode_body(body),
-        (found, _) => Err(CodecError::Format(found)),
+        (actual, body) if actual == format => decode_body(body),
+        (actual, _) => Err(CodecError::Format(actual)),
     }
 }
 

@@ -42,22 +42,22 @@ mod armed {
         let Some(path) = &*TRIGGER_FILE else {
             return;
         };
-        let Ok(order) = fs::read_to_string(path) else {
+        let Ok(trigger) = fs::read_to_string(path) else {
             return;
         };
-        if is_due(&order, name) && fs::remove_file(path).is_ok() {
+        if is_due(&trigger, name) && fs::remove_file(path).is_ok() {
             die();
         }
     }
 
     /// Counts a hit of the armed point and returns `true` once the configured count is reached.
-    fn is_due(order: &str, name: &str) -> bool {
-        let mut words = order.split_whitespace();
+    fn is_due(trigger: &str, name: &str) -> bool {
+        let mut words = trigger.split_whitespace();
         if words.next() != Some(name) {
             return false;
         }
-        let due = words.next().and_then(|pass| pass.parse().ok());
-        HITS.fetch_add(1, Ordering::Relaxed) + 1 >= due.unwrap_or(1)
+        let hit_count = words.next().and_then(|count| count.parse().ok());
+        HITS.fetch_add(1, Ordering::Relaxed) + 1 >= hit_count.unwrap_or(1)
     }
 
     fn die() {

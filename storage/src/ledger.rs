@@ -71,7 +71,7 @@ impl Future for Receipt {
             State::Ready(outcome) => Poll::Ready(*outcome),
             State::Waiting(receiver) => Pin::new(receiver)
                 .poll(cx)
-                .map(|answer| answer.unwrap_or(Err(ProposeError::Unknown))),
+                .map(|received| received.unwrap_or(Err(ProposeError::Unknown))),
         }
     }
 }

@@ -117,19 +117,19 @@ pub trait GroupLog: Send + Sync + 'static {
 
     /// Appends entries with consecutive indexes. They have to follow the last index; an empty log begins anywhere.
     /// Blocks only when the queue of the whole node is full.
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback);
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, callback: WriteCallback);
 
     /// Removes the entries from index `since` on, itself included.
-    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback);
+    fn truncate(&self, group: GroupId, from_index: u64, callback: WriteCallback);
 
     /// Atomically removes the entries up to and including `upto` and sets [`Meta::Purged`].
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback);
+    fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback);
 
     /// The value last set.
     fn meta(&self, group: GroupId, key: Meta) -> Option<Bytes>;
 
     /// Sets a value.
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback);
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, callback: WriteCallback);
 
     /// Returns `true` if the operator accepted the loss of the log's tail.
     fn is_loss_accepted(&self) -> bool {
@@ -137,7 +137,7 @@ pub trait GroupLog: Send + Sync + 'static {
     }
 
     /// Removes all entries and metadata of a group.
-    fn remove(&self, group: GroupId, done: WriteCallback);
+    fn remove(&self, group: GroupId, callback: WriteCallback);
 
     /// Checks that new proposals are allowed. Shorthand for [`GroupLog::admits`] with a command.
     fn admit(&self) -> Result<(), LogError> {

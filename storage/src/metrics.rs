@@ -95,16 +95,16 @@ pub mod log {
         metrics::gauge!(DISK_SLOW).set(0.0);
     }
 
-    pub(crate) fn flushed(took: Duration, entries: u64, bytes: u64) {
+    pub(crate) fn flushed(duration: Duration, entries: u64, bytes: u64) {
         metrics::counter!(FLUSHES).increment(1);
         metrics::counter!(ENTRIES).increment(entries);
         metrics::counter!(WRITTEN).increment(bytes);
-        metrics::histogram!(FLUSH).record(took);
+        metrics::histogram!(FLUSH).record(duration);
     }
 
-    pub(crate) fn disk_slow(is_slow: bool, usual: Duration) {
+    pub(crate) fn disk_slow(is_slow: bool, average: Duration) {
         metrics::gauge!(DISK_SLOW).set(f64::from(u8::from(is_slow)));
-        let sync_ms = u64::try_from(usual.as_millis()).unwrap_or(u64::MAX);
+        let sync_ms = u64::try_from(average.as_millis()).unwrap_or(u64::MAX);
         if is_slow {
             tracing::error!(
                 sync_ms,

@@ -7,9 +7,9 @@ use std::{
 };
 
 /// Runs a call and turns a panic into its message.
-pub(crate) fn catch_panic<T>(what: &str, call: impl FnOnce() -> T) -> Result<T, String> {
+pub(crate) fn catch_panic<T>(operation: &str, call: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(call))
-        .map_err(|panic| format!("{what} panicked: {}", panic_message(panic.as_ref())))
+        .map_err(|panic| format!("{operation} panicked: {}", panic_message(panic.as_ref())))
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> String {

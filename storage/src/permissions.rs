@@ -35,19 +35,20 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
 /// Recursively removes group and other permissions, which an earlier release or a library may have
 /// left set.
 pub(crate) fn restrict_permissions(path: &Path) -> io::Result<()> {
-    let found = match fs::symlink_metadata(path) {
-        Ok(found) => found,
+    let metadata = match fs::symlink_metadata(path) {
+        Ok(metadata) => metadata,
         // removed meanwhile
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
-    if found.is_symlink() {
+    if metadata.is_symlink() {
         return Ok(());
     }
-    let mode = found.permissions().mode();
+
+    let mode = metadata.permissions().mode();
     if mode & OPEN_TO_OTHERS != 0 {
-        let closed = Permissions::from_mode(mode & !OPEN_TO_OTHERS);
-        match fs::set_permissions(path, closed) {
+        let restricted = Permissions::from_mode(mode & !OPEN_TO_OTHERS);
+        match fs::set_permissions(path, restricted) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let path = path.display();
                 tracing::warn!(%path, "other users can access this path, and another user owns it: restrict its permissions");
@@ -56,7 +57,8 @@ pub(crate) fn restrict_permissions(path: &Path) -> io::Result<()> {
             _ => {},
         }
     }
-    if found.is_dir() {
+
+    if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
             restrict_permissions(&entry?.path())?;
         }

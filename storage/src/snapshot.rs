@@ -124,16 +124,16 @@ impl Source {
     }
 
     /// Reads `most` bytes at `offset`, or fewer at the end of the snapshot.
-    pub fn read_at(&self, offset: u64, most: usize) -> io::Result<Vec<u8>> {
-        let left = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; most.min(left)];
+    pub fn read_at(&self, offset: u64, limit: usize) -> io::Result<Vec<u8>> {
+        let remaining = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
+        let mut bytes = vec![0; limit.min(remaining)];
         match &self.bytes {
             SourceBytes::File(file) => file.read_exact_at(&mut bytes, offset)?,
-            SourceBytes::Memory(all) => {
+            SourceBytes::Memory(content) => {
                 let from = usize::try_from(offset).unwrap_or(usize::MAX);
-                let found = all.get(from..).unwrap_or_default();
-                let found = found.get(..bytes.len()).unwrap_or_default();
-                bytes.copy_from_slice(found);
+                let slice = content.get(from..).unwrap_or_default();
+                let slice = slice.get(..bytes.len()).unwrap_or_default();
+                bytes.copy_from_slice(slice);
             },
         }
         Ok(bytes)
@@ -144,11 +144,11 @@ impl Source {
 struct SourceCursor<'a>(&'a Source, u64);
 
 impl Read for SourceCursor<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let bytes = self.0.read_at(self.1, into.len())?;
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.0.read_at(self.1, buffer.len())?;
         self.1 += bytes.len() as u64;
-        if let Some(into) = into.get_mut(..bytes.len()) {
-            into.copy_from_slice(&bytes);
+        if let Some(buffer) = buffer.get_mut(..bytes.len()) {
+            buffer.copy_from_slice(&bytes);
         }
         Ok(bytes.len())
     }
@@ -187,6 +187,7 @@ impl<W: io::Write> Writer<W> {
     pub(crate) fn begin(mut out: W, shard: ShardId, mark: &AppliedMark) -> io::Result<Self> {
         out.write_all(MAGIC)?;
         out.write_all(&[FORMAT])?;
+
         let header = Header {
             shard,
             index: mark.index,
@@ -232,35 +233,41 @@ impl<W: io::Write> Writer<W> {
 pub(crate) fn read(
     input: &mut dyn Read,
     shard: ShardId,
-    mut each: impl FnMut(u8, &[u8], &[u8]) -> Result<(), StateError>,
+    mut visit: impl FnMut(u8, &[u8], &[u8]) -> Result<(), StateError>,
 ) -> Result<AppliedMark, StateError> {
-    let bad = |detail: String| StateError::Snapshot { shard, detail };
+    let invalid = |detail: String| StateError::Snapshot { shard, detail };
     let mark = read_mark(input, shard)?;
-    let (mut count, mut sum) = (0u64, Digest::default());
+
+    let mut count = 0u64;
+    let mut sum = Digest::default();
     loop {
-        let bytes = read_frame(input).map_err(bad)?;
-        let (format, body) = codec::split_format(&bytes).map_err(|error| bad(error.to_string()))?;
+        let bytes = read_frame(input).map_err(invalid)?;
+        let (format, body) =
+            codec::split_format(&bytes).map_err(|error| invalid(error.to_string()))?;
         if format != FORMAT {
-            return Err(bad(format!("unknown frame format {format}")));
+            return Err(invalid(format!("unknown frame format {format}")));
         }
-        match codec::decode_borrowed::<Frame<'_>>(body).map_err(|error| bad(error.to_string()))? {
+        match codec::decode_borrowed::<Frame<'_>>(body)
+            .map_err(|error| invalid(error.to_string()))?
+        {
             Frame::Row { table, key, value } => {
                 count += 1;
                 sum = sum.plus(digest::hash_row(table, key, value));
-                each(table, key, value)?;
+                visit(table, key, value)?;
             },
             Frame::End { rows, digest } => {
                 if (rows, digest) != (count, sum.0) || digest != mark.digest.0 {
-                    return Err(bad("rows do not match the digest".to_owned()));
+                    return Err(invalid("rows do not match the digest".to_owned()));
                 }
                 break;
             },
         }
     }
+
     match input.read(&mut [0]) {
         Ok(0) => Ok(mark),
-        Ok(_) => Err(bad("bytes follow the end".to_owned())),
-        Err(error) => Err(bad(error.to_string())),
+        Ok(_) => Err(invalid("bytes follow the end".to_owned())),
+        Err(error) => Err(invalid(error.to_string())),
     }
 }
 
@@ -269,66 +276,70 @@ pub(crate) fn read(
 pub fn read_rows(
     input: &mut dyn Read,
     shard: ShardId,
-    mut each: impl FnMut(Table, &[u8], &[u8]) -> Result<(), StateError>,
+    mut visit: impl FnMut(Table, &[u8], &[u8]) -> Result<(), StateError>,
 ) -> Result<AppliedMark, StateError> {
     read(input, shard, |number, key, value| {
         let table = Table::from_number(number).ok_or_else(|| StateError::Snapshot {
             shard,
             detail: format!("there is no table {number} in this release"),
         })?;
-        each(table, key, value)
+        visit(table, key, value)
     })
 }
 
 /// Builds a snapshot that contains only `tables`. Reads `whole` twice.
-pub fn extract_tables(whole: &Snapshot, tables: &[Table]) -> Result<Vec<u8>, StateError> {
-    let shard = whole.shard;
-    let failed = |error: io::Error| StateError::Io(error.to_string());
+pub fn extract_tables(source: &Snapshot, tables: &[Table]) -> Result<Vec<u8>, StateError> {
+    let shard = source.shard;
+    let io_error = |error: io::Error| StateError::Io(error.to_string());
+
     let mut digest = Digest::default();
     read_rows(
-        &mut *whole.open().map_err(failed)?,
+        &mut *source.open().map_err(io_error)?,
         shard,
-        |of, key, value| {
-            if tables.contains(&of) {
-                digest = digest.plus(digest::hash_row(of as u8, key, value));
+        |table, key, value| {
+            if tables.contains(&table) {
+                digest = digest.plus(digest::hash_row(table as u8, key, value));
             }
             Ok(())
         },
     )?;
+
     let mark = AppliedMark {
-        index: whole.mark.index,
+        index: source.mark.index,
         digest,
         meta: Vec::new(),
     };
-    let mut writer = Writer::begin(Vec::new(), shard, &mark).map_err(failed)?;
+    let mut writer = Writer::begin(Vec::new(), shard, &mark).map_err(io_error)?;
     read_rows(
-        &mut *whole.open().map_err(failed)?,
+        &mut *source.open().map_err(io_error)?,
         shard,
-        |of, key, value| {
-            if tables.contains(&of) {
-                writer.row(of as u8, key, value).map_err(failed)?;
+        |table, key, value| {
+            if tables.contains(&table) {
+                writer.row(table as u8, key, value).map_err(io_error)?;
             }
             Ok(())
         },
     )?;
-    let (bytes, _) = writer.finish().map_err(failed)?;
+    let (bytes, _) = writer.finish().map_err(io_error)?;
     Ok(bytes)
 }
 
 /// Reads and checks the header only.
 pub(crate) fn read_mark(input: &mut dyn Read, shard: ShardId) -> Result<AppliedMark, StateError> {
-    let bad = |detail: String| StateError::Snapshot { shard, detail };
-    let mut start = [0; MAGIC.len() + 1];
+    let invalid = |detail: String| StateError::Snapshot { shard, detail };
+    let mut preamble = [0; MAGIC.len() + 1];
     input
-        .read_exact(&mut start)
-        .map_err(|error| bad(error.to_string()))?;
-    if !start.starts_with(MAGIC) || !start.ends_with(&[FORMAT]) {
-        return Err(bad("not a snapshot of a known format".to_owned()));
+        .read_exact(&mut preamble)
+        .map_err(|error| invalid(error.to_string()))?;
+    if !preamble.starts_with(MAGIC) || !preamble.ends_with(&[FORMAT]) {
+        return Err(invalid("not a snapshot of a known format".to_owned()));
     }
-    let bytes = read_frame(input).map_err(bad)?;
-    let header: Header = codec::decode(FORMAT, &bytes).map_err(|error| bad(error.to_string()))?;
+
+    let bytes = read_frame(input).map_err(invalid)?;
+    let header: Header =
+        codec::decode(FORMAT, &bytes).map_err(|error| invalid(error.to_string()))?;
     if header.shard != shard {
-        return Err(bad(format!("belongs to shard {}", header.shard)));
+        return Err(invalid(format!("belongs to shard {}", header.shard)));
     }
     Ok(AppliedMark {
         index: header.index,
@@ -347,6 +358,7 @@ fn read_frame(input: &mut dyn Read) -> Result<Vec<u8>, String> {
     if length > RECORD_BYTES_MAX {
         return Err(format!("a frame of {length} bytes"));
     }
+
     let mut bytes = vec![0; length];
     input
         .read_exact(&mut bytes)

@@ -137,8 +137,8 @@ fn free_bytes(path: &Path) -> io::Result<u64> {
         return Err(io::ErrorKind::ReadOnlyFilesystem.into());
     }
     if status.f_files > 0 && status.f_favail == 0 {
-        let why = "no file can be created: the file system has no inodes left";
-        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        let message = "no file can be created: the file system has no inodes left";
+        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
     }
     Ok(status.f_bavail.saturating_mul(status.f_frsize))
 }
@@ -147,18 +147,18 @@ fn free_bytes(path: &Path) -> io::Result<u64> {
 fn distinct_file_systems(dir: &Path) -> Vec<PathBuf> {
     let linked = LINKED.map(|name| dir.join(name));
     let mut seen = Vec::new();
-    let mut places = Vec::new();
-    for place in std::iter::once(dir.to_owned()).chain(linked) {
+    let mut dirs = Vec::new();
+    for path in std::iter::once(dir.to_owned()).chain(linked) {
         // A missing subdirectory will be created on the data directory's file system.
-        let Ok(device) = fs::metadata(&place).map(|metadata| metadata.dev()) else {
+        let Ok(device) = fs::metadata(&path).map(|metadata| metadata.dev()) else {
             continue;
         };
         if !seen.contains(&device) {
             seen.push(device);
-            places.push(place);
+            dirs.push(path);
         }
     }
-    places
+    dirs
 }
 
 /// Returns `true` if the disk is full, over quota or read-only, as opposed to broken.
@@ -173,12 +173,12 @@ pub fn is_disk_unwritable(error: &io::Error) -> bool {
 
 impl DiskSpace {
     /// Creates a monitor that calls `probe` at most once per `every`.
-    pub fn new(probe: Probe, reserve_bytes: u64, every: Duration) -> Self {
+    pub fn new(probe: Probe, reserve_bytes: u64, probe_interval: Duration) -> Self {
         Self {
             probe,
             dir: None,
             reserve_bytes,
-            every,
+            every: probe_interval,
             level: AtomicU8::new(Level::Everything as u8),
             free_bytes: AtomicU64::new(u64::MAX),
             refusals: AtomicU64::new(0),
@@ -189,11 +189,11 @@ impl DiskSpace {
     /// Monitors a data directory, which must exist before the first rejected write. If the log and
     /// the state link to other disks, the one with the least free space counts.
     pub fn for_dir(dir: &Path, reserve_bytes: u64) -> Self {
-        let watched = dir.to_owned();
+        let data_dir = dir.to_owned();
         let probe: Probe = Arc::new(move || {
-            let mut free = free_bytes(&watched)?;
-            for place in distinct_file_systems(&watched).iter().skip(1) {
-                free = free.min(free_bytes(place)?);
+            let mut free = free_bytes(&data_dir)?;
+            for path in distinct_file_systems(&data_dir).iter().skip(1) {
+                free = free.min(free_bytes(path)?);
             }
             Ok(free)
         });
@@ -230,14 +230,14 @@ impl DiskSpace {
     /// Records that the OS rejected a write, which overrides the probe.
     pub fn record_rejected_write(&self, error: &dyn fmt::Display) {
         self.refusals.fetch_add(1, Ordering::Relaxed);
-        let mut looked = self.looked.lock();
+        let mut state = self.looked.lock();
         let now = Instant::now();
-        looked.at = Some(now);
-        looked.tried_at = Some(now);
-        looked.refused = Some(error.to_string());
+        state.at = Some(now);
+        state.tried_at = Some(now);
+        state.refused = Some(error.to_string());
         // Discard any trial that started before this failure.
-        looked.trial = None;
-        self.set(Level::Nothing, &looked);
+        state.trial = None;
+        self.set(Level::Nothing, &state);
     }
 
     /// Probes now and returns `true` if there is no space even for maintenance.
@@ -254,56 +254,59 @@ impl DiskSpace {
     /// Describes the disk state for an operator.
     pub fn status_message(&self) -> String {
         let is_full = !self.admits(WritePurpose::Command);
-        let looked = self.looked.lock();
+        let state = self.looked.lock();
         let mib = |bytes: u64| bytes >> 20;
         let free = mib(self.free_bytes.load(Ordering::Relaxed));
         let reserve = mib(self.reserve_bytes);
+
         if !is_full {
             return format!("{free} MiB are free");
         }
-        if looked.is_read_only {
+        if state.is_read_only {
             return "the file system is read-only: the disk may be failing, and the kernel's log says why".to_owned();
         }
-        let why = looked
+
+        let cause = state
             .refused
             .as_ref()
-            .map(|refused| format!(" (the system refused a write: {refused})"));
+            .map(|error| format!(" (the system refused a write: {error})"));
         format!(
             "the disk is full: {free} MiB are free, and {reserve} MiB are kept in reserve{}; free some space, and writes resume automatically",
-            why.unwrap_or_default()
+            cause.unwrap_or_default()
         )
     }
 
     fn refresh(&self) {
-        let Some(mut looked) = self.looked.try_lock() else {
+        let Some(mut state) = self.looked.try_lock() else {
             return;
         };
-        if looked.at.is_some_and(|at| at.elapsed() < self.every) {
+        if state.at.is_some_and(|at| at.elapsed() < self.every) {
             return;
         }
-        looked.at = Some(Instant::now());
+
+        state.at = Some(Instant::now());
         match (self.probe)() {
             Ok(free_bytes) => {
                 self.free_bytes.store(free_bytes, Ordering::Relaxed);
-                looked.is_read_only = false;
-                let level = self.compute_level(free_bytes, &mut looked);
-                self.set(level, &looked);
+                state.is_read_only = false;
+                let level = self.compute_level(free_bytes, &mut state);
+                self.set(level, &state);
             },
             Err(error) if is_disk_unwritable(&error) => {
-                looked.is_read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
-                looked.refused = Some(error.to_string());
-                self.set(Level::Nothing, &looked);
+                state.is_read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
+                state.refused = Some(error.to_string());
+                self.set(Level::Nothing, &state);
             },
             Err(error) => tracing::warn!(%error, "cannot determine the free disk space"),
         }
     }
 
-    fn compute_level(&self, free_bytes: u64, looked: &mut ProbeState) -> Level {
+    fn compute_level(&self, free_bytes: u64, state: &mut ProbeState) -> Level {
         let reserve = self.reserve_bytes;
         // Hysteresis: a full disk needs a margin above the reserve, so that a few bytes do not move
         // shards.
-        let was = Level::from_u8(self.level.load(Ordering::Relaxed));
-        let margin = if was == Level::Everything {
+        let previous = Level::from_u8(self.level.load(Ordering::Relaxed));
+        let margin = if previous == Level::Everything {
             0
         } else {
             reserve / 16
@@ -317,7 +320,8 @@ impl DiskSpace {
         } else {
             return Level::Nothing;
         };
-        if looked.refused.is_none() || self.poll_trial(looked) {
+
+        if state.refused.is_none() || self.poll_trial(state) {
             return level;
         }
         Level::Nothing
@@ -325,46 +329,51 @@ impl DiskSpace {
 
     /// Returns `true` if a trial write has succeeded since the last failure. Starts a trial when
     /// one is due.
-    fn poll_trial(&self, looked: &mut ProbeState) -> bool {
+    fn poll_trial(&self, state: &mut ProbeState) -> bool {
         let Some(dir) = &self.dir else {
-            looked.refused = None;
+            state.refused = None;
             return true;
         };
-        if let Some(trial) = &looked.trial {
+        if let Some(trial) = &state.trial {
             let Some(outcome) = trial.lock().take() else {
                 return false;
             };
-            looked.trial = None;
-            looked.refused = outcome.err().map(|error| error.to_string());
-            return looked.refused.is_none();
+            state.trial = None;
+            state.refused = outcome.err().map(|error| error.to_string());
+            return state.refused.is_none();
         }
-        let rest = self.every * PROBES_BETWEEN_TRIALS;
-        if looked.tried_at.is_none_or(|at| at.elapsed() >= rest) {
-            looked.tried_at = Some(Instant::now());
-            looked.trial = begin_trial(dir.clone());
+
+        let trial_interval = self.every * PROBES_BETWEEN_TRIALS;
+        if state
+            .tried_at
+            .is_none_or(|at| at.elapsed() >= trial_interval)
+        {
+            state.tried_at = Some(Instant::now());
+            state.trial = begin_trial(dir.clone());
         }
         false
     }
 
-    fn set(&self, level: Level, looked: &ProbeState) {
-        let before = Level::from_u8(self.level.swap(level as u8, Ordering::Relaxed));
-        let (free_bytes, reserve_bytes) =
-            (self.free_bytes.load(Ordering::Relaxed), self.reserve_bytes);
+    fn set(&self, level: Level, state: &ProbeState) {
+        let previous = Level::from_u8(self.level.swap(level as u8, Ordering::Relaxed));
+        let free_bytes = self.free_bytes.load(Ordering::Relaxed);
+        let reserve_bytes = self.reserve_bytes;
         let is_full = level != Level::Everything;
         names::record(free_bytes, reserve_bytes, is_full);
-        if is_full && before == Level::Everything && looked.is_read_only {
+
+        if is_full && previous == Level::Everything && state.is_read_only {
             tracing::error!(
                 "the file system is read-only, so writes are rejected: check the kernel log for the cause"
             );
-        } else if is_full && before == Level::Everything {
-            let refused = looked.refused.as_deref();
+        } else if is_full && previous == Level::Everything {
+            let write_error = state.refused.as_deref();
             tracing::error!(
                 free_bytes,
                 reserve_bytes,
-                refused,
+                refused = write_error,
                 "disk is full: writes are rejected until you free some space"
             );
-        } else if !is_full && before != Level::Everything {
+        } else if !is_full && previous != Level::Everything {
             tracing::info!(free_bytes, "disk has free space again: writes are accepted");
         }
     }
@@ -374,18 +383,19 @@ impl DiskSpace {
 /// disk can block.
 fn begin_trial(dir: PathBuf) -> Option<Trial> {
     let trial = Trial::default();
-    let told = Arc::clone(&trial);
-    let trying = thread::Builder::new().name("disk-trial".to_owned());
-    let begun = trying.spawn(move || {
-        let places = distinct_file_systems(&dir);
-        let first = places.is_empty().then_some(dir);
-        let outcome = places
+    let result_slot = Arc::clone(&trial);
+    let builder = thread::Builder::new().name("disk-trial".to_owned());
+    let spawned = builder.spawn(move || {
+        let dirs = distinct_file_systems(&dir);
+        let fallback = dirs.is_empty().then_some(dir);
+        let outcome = dirs
             .into_iter()
-            .chain(first)
-            .try_for_each(|place| try_to_write(&place));
-        *told.lock() = Some(outcome);
+            .chain(fallback)
+            .try_for_each(|path| try_to_write(&path));
+        *result_slot.lock() = Some(outcome);
     });
-    match begun {
+
+    match spawned {
         Ok(_detached) => Some(trial),
         Err(error) => {
             tracing::warn!(%error, "cannot start a write test of the disk; will retry");

@@ -140,10 +140,10 @@ pub trait State: Send + Sync + 'static {
     fn snapshot_online(
         &self,
         shard: ShardId,
-        pinned: Box<dyn FnOnce() + '_>,
+        on_pinned: Box<dyn FnOnce() + '_>,
     ) -> Result<Snapshot, StateError> {
         let snapshot = self.snapshot(shard);
-        pinned();
+        on_pinned();
         snapshot
     }
 
@@ -174,9 +174,14 @@ pub trait State: Send + Sync + 'static {
     /// Receives, verifies and adopts an in-memory snapshot in one call.
     fn receive_snapshot(&self, shard: ShardId, bytes: &[u8]) -> Result<Snapshot, StateError> {
         let id = u64::from(crc32fast::hash(bytes)) | (1 << 63);
-        let here = self.begin_receive(shard, id)?;
-        let from = usize::try_from(here).unwrap_or(usize::MAX);
-        self.receive(shard, id, here, bytes.get(from..).unwrap_or_default())?;
+        let received_bytes = self.begin_receive(shard, id)?;
+        let from = usize::try_from(received_bytes).unwrap_or(usize::MAX);
+        self.receive(
+            shard,
+            id,
+            received_bytes,
+            bytes.get(from..).unwrap_or_default(),
+        )?;
         self.adopt(&self.finish_receive(shard, id)?)
     }
 

@@ -128,22 +128,22 @@ impl StateStore {
 
     fn shard(&self, id: ShardId) -> Result<&Shard, StateError> {
         let last = self.shards.len().saturating_sub(1);
-        let at = if id == ShardId::META {
+        let index = if id == ShardId::META {
             last
         } else {
             usize::from(id.0)
         };
         // The last slot is addressable only as the meta shard.
-        let shard = (at < last || id == ShardId::META).then(|| self.shards.get(at));
+        let shard = (index < last || id == ShardId::META).then(|| self.shards.get(index));
         let shard = shard.flatten();
         shard.ok_or_else(|| StateError::Io(format!("there is no shard {id}")))
     }
 
-    fn id_at(&self, at: usize) -> ShardId {
-        if at + 1 == self.shards.len() {
+    fn id_at(&self, index: usize) -> ShardId {
+        if index + 1 == self.shards.len() {
             ShardId::META
         } else {
-            ShardId(u16::try_from(at).unwrap_or(u16::MAX))
+            ShardId(u16::try_from(index).unwrap_or(u16::MAX))
         }
     }
 
@@ -168,6 +168,7 @@ impl StateStore {
         let Some(rows) = rows.as_ref().and_then(|rows| rows.as_ref()) else {
             return Err(StateError::Full);
         };
+
         match catch_panic("sled", || call(rows)) {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(RowError::Full)) => Err(StateError::Full),
@@ -196,6 +197,7 @@ impl StateStore {
             };
             self.with_rows(id, call)
         });
+
         outcome.map_err(|error| match error {
             StateError::Damaged { detail, .. } => ReadError::Damaged { table, detail },
             StateError::Snapshot { .. } | StateError::Full | StateError::Io(_) => {
@@ -231,6 +233,7 @@ impl StateStore {
                 None => rows.remove(&row_key(id, PROGRESS_TABLE, &[])),
             }
         })?;
+
         applied.reset(mark.cloned().unwrap_or_default());
         shard.clear_damage();
         names::damaged(self.damaged().len());
@@ -245,6 +248,7 @@ impl StateStore {
             ..ScrubPass::default()
         };
         let mut pass = applied.pass.take().unwrap_or_else(start);
+
         let page = self.with_rows(id, |rows| {
             rows.scan(&id.0.to_be_bytes(), Some(&pass.after), rows_max)
         })?;
@@ -253,23 +257,24 @@ impl StateStore {
             pass.sum = pass.sum.plus(digest::hash_row(table, row, value));
         }
         names::scrubbed(page.len());
-        let done = page.len() < rows_max;
+
+        let is_complete = page.len() < rows_max;
         if let Some((last, _)) = page.into_iter().next_back() {
             pass.after = last;
         }
-        if done && pass.sum != applied.mark.digest {
+        if is_complete && pass.sum != applied.mark.digest {
             self.quarantine(id, "scrub: the digest does not match the rows");
-        } else if !done {
+        } else if !is_complete {
             applied.pass = Some(pass);
         }
-        Ok(done)
+        Ok(is_complete)
     }
 }
 
 impl State for StateStore {
     fn get(&self, shard: ShardId, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.read(shard, table, |owner, rows| {
-            owner.get(rows, &row_key(shard, table as u8, key))
+        self.read(shard, table, |state, rows| {
+            state.get(rows, &row_key(shard, table as u8, key))
         })
     }
 
@@ -287,10 +292,10 @@ impl State for StateStore {
 
         let prefix = row_key(shard, table as u8, prefix);
         let after = after.map(|after| row_key(shard, table as u8, after));
-        let found = self.read(shard, table, |owner, rows| {
-            owner.scan(rows, &prefix, after.as_deref(), limit)
+        let page = self.read(shard, table, |state, rows| {
+            state.scan(rows, &prefix, after.as_deref(), limit)
         })?;
-        Ok(found
+        Ok(page
             .into_iter()
             .map(|(key, value)| (split(&key).1.to_vec(), value))
             .collect())
@@ -330,12 +335,14 @@ impl State for StateStore {
         self.flush_shard(shard, &mut applied)?;
         let mark = applied.mark.clone();
         drop(applied);
+
         crash::point("state.checkpoint.before");
         self.with_rows(shard, |rows| {
             self.ensure_not_behind(shard)?;
             rows.sync_all()
         })?;
         crash::point("state.checkpoint.after");
+
         names::size(self.size_bytes());
         Ok(mark)
     }
@@ -347,9 +354,9 @@ impl State for StateStore {
     fn snapshot_online(
         &self,
         shard: ShardId,
-        pinned: Box<dyn FnOnce() + '_>,
+        on_pinned: Box<dyn FnOnce() + '_>,
     ) -> Result<Snapshot, StateError> {
-        self.write_snapshot(shard, pinned)
+        self.write_snapshot(shard, on_pinned)
     }
 
     fn latest_snapshot(&self, shard: ShardId) -> Result<Option<Snapshot>, StateError> {
@@ -386,6 +393,7 @@ impl State for StateStore {
         if !self.space.admits(WritePurpose::Maintenance) {
             return Err(StateError::Full);
         }
+
         let _snapshotting = self.shard(id)?.snapshotting.lock();
         let mut applied = self.shard(id)?.applied.lock();
         let open = || snapshot.open().map_err(to_state_error);
@@ -394,23 +402,25 @@ impl State for StateStore {
             let detail = "it was replaced before it was installed".to_owned();
             return Err(StateError::Snapshot { shard: id, detail });
         }
+
         crash::point("state.restore.before");
         self.rebuild(id, &mut applied, Some(&mark), |rows| {
             let put = |table, key: &[u8], value: &[u8]| {
                 let put = rows.put(&row_key(id, table, key), value);
-                put.map_err(|fault| match fault {
+                put.map_err(|error| match error {
                     RowError::Full => StateError::Full,
                     RowError::Record(detail) | RowError::Store(detail) => StateError::Io(detail),
                 })
             };
-            let read = open().and_then(|mut input| snapshot::read(&mut input, id, put));
-            read.map(drop).map_err(|error| {
+            let result = open().and_then(|mut input| snapshot::read(&mut input, id, put));
+            result.map(drop).map_err(|error| {
                 if matches!(error, StateError::Full) {
                     return RowError::Full;
                 }
                 RowError::Store(error.to_string())
             })
         })?;
+
         crash::point("state.restore.after");
         tracing::info!(shard = %id, index = mark.index, "shard restored from its snapshot");
         Ok(())
@@ -435,7 +445,7 @@ impl State for StateStore {
         let shards = self.shards.iter().enumerate();
         shards
             .filter(|(_, shard)| shard.is_damaged())
-            .map(|(at, _)| self.id_at(at))
+            .map(|(index, _)| self.id_at(index))
             .collect()
     }
 
@@ -463,18 +473,20 @@ impl State for StateStore {
     }
 
     fn scrub(&self, rows_max: usize) -> bool {
-        let at = self.scrubbing.load(Ordering::Relaxed);
-        let Some(shard) = self.shards.get(at) else {
+        let index = self.scrubbing.load(Ordering::Relaxed);
+        let Some(shard) = self.shards.get(index) else {
             return true;
         };
-        let id = self.id_at(at);
+        let id = self.id_at(index);
         // Skip shards that are known to be damaged. Regular reads and writes report other errors.
-        let done = shard.is_damaged() || self.scrub_shard(id, shard, rows_max).unwrap_or(true);
-        if !done {
+        let is_complete =
+            shard.is_damaged() || self.scrub_shard(id, shard, rows_max).unwrap_or(true);
+        if !is_complete {
             return false;
         }
+
         names::size(self.size_bytes());
-        let next = (at + 1) % self.shards.len().max(1);
+        let next = (index + 1) % self.shards.len().max(1);
         self.scrubbing.store(next, Ordering::Relaxed);
         next == 0
     }

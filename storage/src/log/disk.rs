@@ -106,7 +106,7 @@ pub(super) trait Disk: Send + Sync {
     fn clean_up(&self) -> Result<Vec<GroupId>, WriteFailure>;
     /// Moves the live data to new files and deletes the old ones. Must not overlap with
     /// [`Disk::clean_up`]. Every [`Disk::write`] must hold `writing`.
-    fn rewrite(&self, writing: &Mutex<()>) -> Result<(), WriteFailure>;
+    fn rewrite(&self, write_lock: &Mutex<()>) -> Result<(), WriteFailure>;
     /// Bytes on disk.
     fn size_bytes(&self) -> u64;
 }
@@ -124,9 +124,9 @@ pub(super) fn open<F: FileSystem + 'static>(
     dir: &str,
     sizes: Sizes,
     files: Arc<F>,
-    absolute: bool,
+    is_strict: bool,
 ) -> Result<Box<dyn Disk>, String> {
-    let recovery_mode = if absolute {
+    let recovery_mode = if is_strict {
         RecoveryMode::AbsoluteConsistency
     } else {
         RecoveryMode::TolerateTailCorruption
@@ -142,6 +142,7 @@ pub(super) fn open<F: FileSystem + 'static>(
         enable_log_recycle: false,
         ..Config::default()
     };
+
     let engine = catch_panic("opening the log", || {
         Engine::open_with_file_system(config, files)
     })?
@@ -151,11 +152,11 @@ pub(super) fn open<F: FileSystem + 'static>(
 
 impl<F: FileSystem + 'static> Disk for Engine<F> {
     fn write(&self, batch: &mut Batch) -> Result<usize, WriteFailure> {
-        let written = catch_panic("writing the log", || {
+        let result = catch_panic("writing the log", || {
             Self::write(self, &mut batch.inner, SYNC)
         })
         .map_err(WriteFailure::Fatal)?;
-        written.map_err(failure_of)
+        result.map_err(failure_of)
     }
 
     fn span(&self, group: GroupId) -> Range<u64> {
@@ -209,7 +210,7 @@ impl<F: FileSystem + 'static> Disk for Engine<F> {
         Ok(regions.map(group_of).collect())
     }
 
-    fn rewrite(&self, writing: &Mutex<()>) -> Result<(), WriteFailure> {
+    fn rewrite(&self, write_lock: &Mutex<()>) -> Result<(), WriteFailure> {
         const UNTIL_ROTATED: Option<u64> = Some(1);
         const UNTIL_COPIED: Option<u64> = Some(2);
 
@@ -217,17 +218,17 @@ impl<F: FileSystem + 'static> Disk for Engine<F> {
         let outcome = catch_panic("rewriting the log", || {
             // These calls miss a batch that is written but not yet indexed. The writer therefore
             // pauses while they close or delete its files.
-            let paused = writing.lock();
+            let guard = write_lock.lock();
             let last_file = Some(self.file_span(LogQueue::Append).1);
             manager.must_rewrite_append_queue(last_file, UNTIL_ROTATED);
-            drop(paused);
+            drop(guard);
 
             manager.must_rewrite_append_queue(last_file, UNTIL_COPIED);
             crash::point("log.rewrite.copied");
 
-            let paused = writing.lock();
+            let guard = write_lock.lock();
             manager.must_rewrite_append_queue(last_file, None);
-            drop(paused);
+            drop(guard);
             manager.must_rewrite_rewrite_queue();
         });
 
@@ -261,12 +262,12 @@ impl<F: FileSystem + 'static> Disk for Engine<F> {
     reason = "signature required by `map_err`"
 )]
 fn failure_of(error: EngineError) -> WriteFailure {
-    let no_room = if let EngineError::Io(error) = &error {
+    let is_full = if let EngineError::Io(error) = &error {
         is_disk_unwritable(error)
     } else {
         matches!(error, EngineError::TryAgain(_))
     };
-    if no_room {
+    if is_full {
         WriteFailure::Full
     } else {
         WriteFailure::Fatal(error.to_string())

@@ -45,9 +45,9 @@ fn record_and_mask(space: &DiskSpace, error: io::Error) -> io::Error {
     if !is_disk_unwritable(&error) {
         return error;
     }
-    let plain = io::Error::from(error.kind());
-    space.record_rejected_write(&plain);
-    plain
+    let masked = io::Error::from(error.kind());
+    space.record_rejected_write(&masked);
+    masked
 }
 
 impl<F: FileSystem> FileSystem for MonitoredFileSystem<F> {
@@ -91,8 +91,8 @@ impl<F: FileSystem> FileSystem for MonitoredFileSystem<F> {
 
 impl<W: Write> Write for Writer<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.inner.write(bytes);
-        written.map_err(|error| record_and_mask(&self.space, error))
+        let result = self.inner.write(bytes);
+        result.map_err(|error| record_and_mask(&self.space, error))
     }
 
     fn flush(&mut self) -> io::Result<()> {

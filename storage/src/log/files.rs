@@ -16,16 +16,17 @@ pub(super) const HEADER_BYTES: usize = MAGIC.len() + 16;
 
 /// Validates all file headers. They have no checksum, and a flipped bit in the alignment field
 /// makes raft-engine abort silently on a huge allocation. Umbel never sets an alignment.
-pub(super) fn check_headers(engine: &Path) -> io::Result<Result<(), String>> {
-    for name in file_sizes(engine)?.into_keys() {
+pub(super) fn check_headers(engine_dir: &Path) -> io::Result<Result<(), String>> {
+    for name in file_sizes(engine_dir)?.into_keys() {
         if !name.ends_with(".raftlog") && !name.ends_with(".rewrite") {
             continue;
         }
-        let path = engine.join(name);
+        let path = engine_dir.join(name);
         let mut header = Vec::with_capacity(HEADER_BYTES);
         File::open(&path)?
             .take(HEADER_BYTES as u64)
             .read_to_end(&mut header)?;
+
         let alignment = header.get(MAGIC.len() + 8..).unwrap_or_default();
         if header.starts_with(MAGIC) && alignment.iter().any(|byte| *byte != 0) {
             let path = path.display();
@@ -40,13 +41,14 @@ pub(super) fn check_headers(engine: &Path) -> io::Result<Result<(), String>> {
 
 /// Removes trailing files that were never written. Release 0.1 left them on a full disk, which
 /// makes recovery mistake the previous file's tail for the middle of the log.
-pub(super) fn remove_unused(engine: &Path) -> io::Result<()> {
-    let names = file_sizes(engine)?.into_keys();
+pub(super) fn remove_unused(engine_dir: &Path) -> io::Result<()> {
+    let names = file_sizes(engine_dir)?.into_keys();
     let (logs, others): (Vec<_>, Vec<_>) = names.partition(|name| name.ends_with(".raftlog"));
     let rewrites = others.into_iter().filter(|name| name.ends_with(".rewrite"));
+
     for files in [logs, rewrites.collect()] {
         for name in files.iter().skip(1).rev() {
-            let path = engine.join(name);
+            let path = engine_dir.join(name);
             if used_length(&path)? > HEADER_BYTES as u64 {
                 break;
             }
@@ -69,10 +71,10 @@ impl RepairGuard {
     /// Loads the sizes from an unfinished repair, whose truncations a later attempt could not
     /// otherwise detect.
     pub(super) fn unfinished(dir: &Path, engine_dir: &Path) -> io::Result<Option<Self>> {
-        let note = dir.join("repairing");
-        match fs::read_to_string(&note) {
+        let marker_path = dir.join("repairing");
+        match fs::read_to_string(&marker_path) {
             Ok(text) => Ok(Some(Self {
-                note,
+                note: marker_path,
                 dir: engine_dir.to_owned(),
                 sizes: parse(&text),
             })),
@@ -85,7 +87,9 @@ impl RepairGuard {
         if let Some(unfinished) = Self::unfinished(dir, engine_dir)? {
             return Ok(unfinished);
         }
-        let (note, sizes) = (dir.join("repairing"), file_sizes(engine_dir)?);
+
+        let marker_path = dir.join("repairing");
+        let sizes = file_sizes(engine_dir)?;
         let lines: Vec<_> = sizes
             .iter()
             .map(|(name, bytes)| format!("{bytes} {name}"))
@@ -94,31 +98,32 @@ impl RepairGuard {
         let mut file = permissions::create(&temporary)?;
         file.write_all(lines.join("\n").as_bytes())?;
         file.sync_all()?;
-        fs::rename(&temporary, &note)?;
+        fs::rename(&temporary, &marker_path)?;
         File::open(dir)?.sync_all()?;
+
         Ok(Self {
-            note,
+            note: marker_path,
             dir: engine_dir.to_owned(),
             sizes,
         })
     }
 
     pub(super) fn check(&self) -> Result<(), String> {
-        for kind in [".raftlog", ".rewrite"] {
+        for extension in [".raftlog", ".rewrite"] {
             let mut files = self
                 .sizes
                 .iter()
-                .filter(|(name, _)| name.ends_with(kind))
+                .filter(|(name, _)| name.ends_with(extension))
                 .rev();
             // the last one was being written
             files.next();
-            for (name, before) in files {
+            for (name, old_size) in files {
                 let path = self.dir.join(name);
-                let now = fs::metadata(&path).map_or(0, |metadata| metadata.len());
-                if now < *before {
+                let size = fs::metadata(&path).map_or(0, |metadata| metadata.len());
+                if size < *old_size {
                     let path = path.display();
                     return Err(format!(
-                        "{path} is damaged from offset {now} on, of {before}"
+                        "{path} is damaged from offset {size} on, of {old_size}"
                     ));
                 }
             }

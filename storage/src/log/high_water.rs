@@ -29,6 +29,7 @@ impl HighWater {
             .truncate(false)
             .mode(FILE_MODE)
             .open(path)?;
+
         let mut bytes = [0; BYTES];
         let number = match file.read_exact_at(&mut bytes, 0) {
             Ok(()) => decode(bytes).unwrap_or_else(|| {

@@ -78,7 +78,7 @@ pub(super) fn recover<F: FileSystem + 'static>(
     files: &Arc<F>,
     space: &Arc<DiskSpace>,
 ) -> Result<Recovered, OpenError> {
-    let refusals = space.refusals();
+    let rejections_before = space.refusals();
     let files = Arc::new(MonitoredFileSystem::new(files, space));
     recover_on(dir, sizes, &files).map_err(|error| {
         if let OpenError::Io { source, .. } = &error
@@ -86,7 +86,7 @@ pub(super) fn recover<F: FileSystem + 'static>(
         {
             space.record_rejected_write(source);
         }
-        if space.refusals() == refusals {
+        if space.refusals() == rejections_before {
             return error;
         }
         tracing::warn!(%error, "cannot open the Raft log on a full disk: free some space");
@@ -109,13 +109,14 @@ fn recover_on<F: FileSystem + 'static>(
         path: dir.to_owned(),
         detail,
     };
+
     let engine_dir = dir.join("engine");
     permissions::dir(&engine_dir)
         .and_then(|()| permissions::dir(dir))
         .map_err(io_error)?;
     let is_loss_accepted = !dir.join("high-water").exists();
     let (high_water, expected) = HighWater::open(&dir.join("high-water")).map_err(io_error)?;
-    let rewritten = RewriteMarker::open(dir, &engine_dir).map_err(io_error)?;
+    let rewrite_marker = RewriteMarker::open(dir, &engine_dir).map_err(io_error)?;
     let name = engine_dir
         .to_str()
         .ok_or_else(|| damaged("path is not UTF-8".to_owned()))?;
@@ -124,6 +125,7 @@ fn recover_on<F: FileSystem + 'static>(
     check_headers(&engine_dir)
         .map_err(io_error)?
         .map_err(damaged)?;
+
     let mut guard = RepairGuard::unfinished(dir, &engine_dir).map_err(io_error)?;
     let disk = match disk::open(name, sizes, Arc::clone(files), true) {
         Ok(disk) => disk,
@@ -138,6 +140,7 @@ fn recover_on<F: FileSystem + 'static>(
         guard.check().map_err(damaged)?;
         guard.finish().map_err(io_error)?;
     }
+
     // raft-engine creates its lock file with loose permissions, and its first file without a
     // directory sync.
     permissions::restrict_permissions(&engine_dir).map_err(io_error)?;
@@ -146,31 +149,33 @@ fn recover_on<F: FileSystem + 'static>(
             .and_then(|dir| dir.sync_all())
             .map_err(io_error)?;
     }
-    rewritten.check().map_err(damaged)?;
-    let found = number(disk.value(NODE_REGION, KEY_FLUSH));
-    if found < expected {
+
+    rewrite_marker.check().map_err(damaged)?;
+    let flush_number = number(disk.value(NODE_REGION, KEY_FLUSH));
+    if flush_number < expected {
         return Err(OpenError::Lost {
             path: dir.to_owned(),
             expected,
-            found,
+            found: flush_number,
         });
     }
+
     let groups = disk.groups();
     let views = groups
         .iter()
         .map(|group| (*group, load_view(disk.as_ref(), *group)))
         .collect();
-    let cuts = groups
+    let truncations = groups
         .into_iter()
         .filter_map(|group| Some((group, load_truncation(disk.as_ref(), group)?)))
         .collect();
     Ok(Recovered {
         disk,
         high_water,
-        rewritten,
-        flush: found,
+        rewritten: rewrite_marker,
+        flush: flush_number,
         views,
-        cuts,
+        cuts: truncations,
         is_loss_accepted,
     })
 }
@@ -178,8 +183,8 @@ fn recover_on<F: FileSystem + 'static>(
 /// Loads a group's view from disk.
 pub(super) fn load_view(disk: &dyn Disk, group: GroupId) -> View {
     let mut range = disk.span(group);
-    if let Some(since) = load_truncation(disk, group) {
-        range.end = range.end.min(since).max(range.start);
+    if let Some(from_index) = load_truncation(disk, group) {
+        range.end = range.end.min(from_index).max(range.start);
     }
     let metas = Meta::iter().filter_map(|key| {
         let value = disk.value(region_of(group), key_of(key))?;
@@ -191,7 +196,7 @@ pub(super) fn load_view(disk: &dyn Disk, group: GroupId) -> View {
 fn load_truncation(disk: &dyn Disk, group: GroupId) -> Option<u64> {
     disk.value(region_of(group), KEY_TRUNCATION)
         .map(|value| number(Some(value)))
-        .filter(|since| *since != NO_TRUNCATION)
+        .filter(|from_index| *from_index != NO_TRUNCATION)
 }
 
 fn number(value: Option<Vec<u8>>) -> u64 {

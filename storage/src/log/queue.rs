@@ -96,46 +96,50 @@ impl Shared {
             views,
             ..Inner::default()
         });
-        let (work, room, ended) = (Condvar::new(), Condvar::new(), Condvar::new());
+        let has_work = Condvar::new();
+        let has_capacity = Condvar::new();
+        let stopped = Condvar::new();
         Self {
             disk,
             space,
             pulse: SyncMonitor::default(),
             writing: Mutex::new(()),
             inner,
-            work,
-            room,
-            ended,
+            work: has_work,
+            room: has_capacity,
+            ended: stopped,
             fatal,
         }
     }
 
     /// Calls `then` with the group's view.
-    pub(super) fn with_view<T>(&self, group: GroupId, then: impl FnOnce(&View) -> T) -> Option<T> {
-        self.inner.lock().views.get(&group).map(then)
+    pub(super) fn with_view<T>(&self, group: GroupId, f: impl FnOnce(&View) -> T) -> Option<T> {
+        self.inner.lock().views.get(&group).map(f)
     }
 
     /// Makes a change visible and hands it to the writer.
-    pub(super) fn request(&self, group: GroupId, change: Change, done: WriteCallback) {
+    pub(super) fn request(&self, group: GroupId, change: Change, callback: WriteCallback) {
         let bytes = change.bytes();
         let mut inner = self.inner.lock();
         while inner.queued_bytes > QUEUE_BYTES_MAX && inner.failed.is_none() {
             self.room.wait(&mut inner);
         }
+
         let outcome = match &inner.failed {
             Some(reason) => Err(LogError::Failed(reason.clone())),
             None => inner.apply_to_view(group, &change),
         };
         if let Err(error) = outcome {
             drop(inner);
-            return done(Err(error));
+            return callback(Err(error));
         }
-        let cuts = inner.views.get(&group).map_or(0, View::truncations);
+
+        let truncations = inner.views.get(&group).map_or(0, View::truncations);
         inner.queue.push_back(Request {
             group,
             change,
-            cuts,
-            done,
+            cuts: truncations,
+            done: callback,
         });
         inner.queued_bytes += bytes;
         drop(inner);
@@ -171,15 +175,15 @@ impl Shared {
     }
 
     pub(super) fn not_failed(&self) -> Result<(), LogError> {
-        let failed = self.inner.lock().failed.clone();
-        failed.map_or(Ok(()), |reason| Err(LogError::Failed(reason)))
+        let failure = self.inner.lock().failed.clone();
+        failure.map_or(Ok(()), |reason| Err(LogError::Failed(reason)))
     }
 
     /// Waits up to `at_most` for shutdown.
-    pub(super) fn wait_for_stop(&self, at_most: Duration) {
+    pub(super) fn wait_for_stop(&self, timeout: Duration) {
         let mut inner = self.inner.lock();
         if !inner.stopping && inner.failed.is_none() {
-            self.ended.wait_for(&mut inner, at_most);
+            self.ended.wait_for(&mut inner, timeout);
         }
     }
 
@@ -189,10 +193,12 @@ impl Shared {
         if inner.failed.is_some() {
             return;
         }
+
         inner.failed = Some(reason.to_owned());
         let waiting = mem::take(&mut inner.queue);
         inner.queued_bytes = 0;
         drop(inner);
+
         for waiting in [&self.work, &self.room, &self.ended] {
             waiting.notify_all();
         }
@@ -227,19 +233,22 @@ impl Shared {
         if inner.failed.is_some() {
             return None;
         }
-        let (mut taken, mut bytes) = (Vec::with_capacity(inner.queue.len()), 0);
+
+        let mut batch = Vec::with_capacity(inner.queue.len());
+        let mut bytes = 0;
         while let Some(request) = inner.queue.front() {
             bytes += request.change.bytes();
-            if bytes > FLUSH_BYTES_MAX && !taken.is_empty() {
+            if bytes > FLUSH_BYTES_MAX && !batch.is_empty() {
                 bytes -= request.change.bytes();
                 break;
             }
-            taken.extend(inner.queue.pop_front());
+            batch.extend(inner.queue.pop_front());
         }
+
         inner.queued_bytes = inner.queued_bytes.saturating_sub(bytes);
         drop(inner);
         self.room.notify_all();
-        Some(taken)
+        Some(batch)
     }
 }
 
@@ -248,9 +257,9 @@ impl Shared {
     /// request time.
     pub(super) fn mark_durable(&self, flushed: impl Iterator<Item = (GroupId, u64, u64)>) {
         let mut inner = self.inner.lock();
-        for (group, end, cuts) in flushed {
+        for (group, end, truncations) in flushed {
             if let Some(view) = inner.views.get_mut(&group) {
-                view.durable_below(end, cuts);
+                view.durable_below(end, truncations);
             }
         }
     }
@@ -259,16 +268,16 @@ impl Shared {
     /// callbacks.
     pub(super) fn roll_back(&self, groups: impl Iterator<Item = GroupId>) -> Vec<WriteCallback> {
         let mut inner = self.inner.lock();
-        let waiting = mem::take(&mut inner.queue);
+        let queued = mem::take(&mut inner.queue);
         inner.queued_bytes = 0;
-        for group in groups.chain(waiting.iter().map(|request| request.group)) {
+        for group in groups.chain(queued.iter().map(|request| request.group)) {
             inner
                 .views
                 .insert(group, load_view(self.disk.as_ref(), group));
         }
         drop(inner);
         self.room.notify_all();
-        waiting.into_iter().map(|request| request.done).collect()
+        queued.into_iter().map(|request| request.done).collect()
     }
 }
 
@@ -277,9 +286,9 @@ impl Inner {
         let view = self.views.entry(group).or_default();
         match change {
             Change::Append(entries) => view.append(group, entries)?,
-            Change::Truncate(since) => view.truncate(*since),
-            Change::Purge(upto, purged) => {
-                view.purge(*upto);
+            Change::Truncate(from_index) => view.truncate(*from_index),
+            Change::Purge(last_index, purged) => {
+                view.purge(*last_index);
                 view.set_meta(Meta::Purged, purged.clone());
             },
             Change::Meta(key, value) => view.set_meta(*key, value.clone()),

@@ -131,35 +131,39 @@ impl Log {
             purge_bytes: options.purge_bytes,
         };
         let space = options.space();
-        let found = open::recover(&options.dir, sizes, files, &space)?;
+        let recovered = open::recover(&options.dir, sizes, files, &space)?;
         let fatal = Arc::clone(&options.fatal);
-        let shared = Arc::new(Shared::new(found.disk, space, found.views, fatal));
-        let wanted = Arc::new(Mutex::new(Vec::new()));
+        let shared = Arc::new(Shared::new(recovered.disk, space, recovered.views, fatal));
+        let purge_requests = Arc::new(Mutex::new(Vec::new()));
 
         let writer = Writer::new(
             Arc::clone(&shared),
-            found.high_water,
-            found.flush,
-            found.cuts,
+            recovered.high_water,
+            recovered.flush,
+            recovered.cuts,
         );
-        let rewritten = Arc::new(Mutex::new(found.rewritten));
-        let marker = Arc::clone(&rewritten);
-        let (written, cleaned) = (Arc::clone(&shared), Arc::clone(&shared));
-        let wants = Arc::clone(&wanted);
+        let rewrite_marker = Arc::new(Mutex::new(recovered.rewritten));
+        let marker = Arc::clone(&rewrite_marker);
+        let writer_shared = Arc::clone(&shared);
+        let cleaner_shared = Arc::clone(&shared);
+        let cleaner_requests = Arc::clone(&purge_requests);
+
         let start = || -> io::Result<(Reader, Vec<JoinHandle<()>>)> {
-            let (reader, reading) = Reader::start(Arc::clone(&shared))?;
-            let writing = Builder::new()
+            let (reader, reader_thread) = Reader::start(Arc::clone(&shared))?;
+            let writer_thread = Builder::new()
                 .name("log-writer".to_owned())
-                .spawn(move || fail_on_panic(&written, || writer.run()))?;
-            let cleaning = Builder::new()
-                .name("log-cleaner".to_owned())
-                .spawn(move || {
-                    fail_on_panic(&cleaned, || {
-                        clean_up_until_stopped(&cleaned, &wants, &marker);
-                    });
-                })?;
-            Ok((reader, vec![reading, writing, cleaning]))
+                .spawn(move || fail_on_panic(&writer_shared, || writer.run()))?;
+            let cleaner_thread =
+                Builder::new()
+                    .name("log-cleaner".to_owned())
+                    .spawn(move || {
+                        fail_on_panic(&cleaner_shared, || {
+                            clean_up_until_stopped(&cleaner_shared, &cleaner_requests, &marker);
+                        });
+                    })?;
+            Ok((reader, vec![reader_thread, writer_thread, cleaner_thread]))
         };
+
         let (reader, threads) = start().map_err(|source| OpenError::Io {
             path: options.dir.clone(),
             source,
@@ -167,10 +171,10 @@ impl Log {
         Ok(Self {
             shared,
             reader: Some(reader),
-            wanted,
-            rewritten,
+            wanted: purge_requests,
+            rewritten: rewrite_marker,
             threads,
-            is_loss_accepted: found.is_loss_accepted,
+            is_loss_accepted: recovered.is_loss_accepted,
         })
     }
 
@@ -188,13 +192,15 @@ impl Drop for Log {
     fn drop(&mut self) {
         self.shared.stop();
         self.reader = None;
-        let own = std::thread::current().id();
+
+        let current_thread = std::thread::current().id();
         for thread in self.threads.drain(..) {
             // The last reference may be dropped in a callback on the writer thread.
-            if thread.thread().id() != own && thread.join().is_err() {
+            if thread.thread().id() != current_thread && thread.join().is_err() {
                 tracing::error!("a Raft log thread panicked");
             }
         }
+
         if self.shared.not_failed().is_err() {
             // Closing the engine would sync, and a sync after a failed one cannot be trusted.
             let _forgotten = std::mem::ManuallyDrop::new(Arc::clone(&self.shared));
@@ -211,7 +217,7 @@ fn fail_on_panic(shared: &Shared, run: impl FnOnce()) {
 
 fn clean_up_until_stopped(
     shared: &Shared,
-    wanted: &Mutex<Vec<GroupId>>,
+    purge_requests: &Mutex<Vec<GroupId>>,
     marker: &Mutex<RewriteMarker>,
 ) {
     while !shared.is_stopping() {
@@ -220,14 +226,15 @@ fn clean_up_until_stopped(
             shared.wait_for_stop(CLEANUP_INTERVAL);
             continue;
         }
-        let mut rewritten = marker.lock();
+
+        let mut marker_guard = marker.lock();
         if shared.not_failed().is_err() {
             return;
         }
         match shared.disk.clean_up() {
             Ok(groups) => {
-                *wanted.lock() = groups;
-                if let Err(error) = rewritten.record() {
+                *purge_requests.lock() = groups;
+                if let Err(error) = marker_guard.record() {
                     // The previous record is still a valid lower bound.
                     tracing::warn!(%error, "cannot record which Raft log files compaction rewrote");
                 }
@@ -237,7 +244,8 @@ fn clean_up_until_stopped(
             },
             Err(WriteFailure::Fatal(reason)) => return shared.fail(&reason),
         }
-        drop(rewritten);
+        drop(marker_guard);
+
         names::size(shared.disk.size_bytes());
         shared.wait_for_stop(CLEANUP_INTERVAL);
     }
@@ -260,15 +268,16 @@ impl GroupLog for Log {
         range: Range<u64>,
         bytes_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, LogError> {
-        let found = self
+        let split = self
             .shared
             .with_view(group, |view| view.read(range.clone()));
-        let Some((from_disk, recent)) = found else {
+        let Some((from_disk, recent)) = split else {
             return Ok(Vec::new());
         };
-        let wanted = from_disk.end - from_disk.start;
+
+        let disk_count = from_disk.end - from_disk.start;
         let mut entries = Vec::new();
-        if wanted > 0 {
+        if disk_count > 0 {
             let Some(reader) = &self.reader else {
                 return Ok(Vec::new());
             };
@@ -278,10 +287,11 @@ impl GroupLog for Log {
                 .or_else(|_moved| fetch())
                 .or_else(|_moved| fetch())
                 .map_err(|detail| LogError::Damaged { group, detail })?;
-            if (entries.len() as u64) < wanted {
+            if (entries.len() as u64) < disk_count {
                 return Ok(entries);
             }
         }
+
         let mut bytes: usize = entries.iter().map(|(_, data)| data.len()).sum();
         for (index, data) in recent {
             if !entries.is_empty() && bytes + data.len() > bytes_max {
@@ -293,17 +303,19 @@ impl GroupLog for Log {
         Ok(entries)
     }
 
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback) {
-        self.shared.request(group, Change::Append(entries), done);
-    }
-
-    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback) {
-        self.shared.request(group, Change::Truncate(since), done);
-    }
-
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback) {
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, callback: WriteCallback) {
         self.shared
-            .request(group, Change::Purge(upto, purged), done);
+            .request(group, Change::Append(entries), callback);
+    }
+
+    fn truncate(&self, group: GroupId, from_index: u64, callback: WriteCallback) {
+        self.shared
+            .request(group, Change::Truncate(from_index), callback);
+    }
+
+    fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback) {
+        self.shared
+            .request(group, Change::Purge(last_index, purged), callback);
     }
 
     fn meta(&self, group: GroupId, key: Meta) -> Option<Bytes> {
@@ -312,12 +324,13 @@ impl GroupLog for Log {
             .flatten()
     }
 
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback) {
-        self.shared.request(group, Change::Meta(key, value), done);
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, callback: WriteCallback) {
+        self.shared
+            .request(group, Change::Meta(key, value), callback);
     }
 
-    fn remove(&self, group: GroupId, done: WriteCallback) {
-        self.shared.request(group, Change::Remove, done);
+    fn remove(&self, group: GroupId, callback: WriteCallback) {
+        self.shared.request(group, Change::Remove, callback);
     }
 
     fn observe_commit(&self, latency: Duration) {
@@ -338,7 +351,7 @@ impl GroupLog for Log {
     }
 
     fn rewrite(&self) -> Result<(), LogError> {
-        let mut rewritten = self.rewritten.lock();
+        let mut marker = self.rewritten.lock();
         self.shared.not_failed()?;
         if !self.shared.space.has_spare(self.size_bytes()) {
             return Err(LogError::Full);
@@ -352,7 +365,7 @@ impl GroupLog for Log {
                 return Err(LogError::Failed(reason));
             },
         }
-        if let Err(error) = rewritten.record() {
+        if let Err(error) = marker.record() {
             // The next clean-up retries.
             tracing::warn!(%error, "cannot record the rewritten Raft log files");
         }

@@ -43,10 +43,10 @@ impl Reader {
                         group,
                         range,
                         bytes_max,
-                        answer,
+                        answer: responder,
                     } in receiver
                     {
-                        if answer
+                        if responder
                             .send(shared.disk.fetch(group, range, bytes_max))
                             .is_err()
                         {
@@ -60,16 +60,16 @@ impl Reader {
 
     /// Entries of a range that exists on disk.
     pub(super) fn fetch(&self, group: GroupId, range: Range<u64>, bytes_max: usize) -> ReadResult {
-        let (answer, receiver) = mpsc::sync_channel(1);
-        let gone = || "the reader of the log has ended".to_owned();
+        let (responder, receiver) = mpsc::sync_channel(1);
+        let reader_ended = || "the reader of the log has ended".to_owned();
         self.0
             .send(ReadRequest {
                 group,
                 range,
                 bytes_max,
-                answer,
+                answer: responder,
             })
-            .map_err(|mpsc::SendError(_)| gone())?;
-        receiver.recv().map_err(|mpsc::RecvError| gone())?
+            .map_err(|mpsc::SendError(_)| reader_ended())?;
+        receiver.recv().map_err(|mpsc::RecvError| reader_ended())?
     }
 }

@@ -35,16 +35,16 @@ pub(super) struct RewriteMarker {
 
 impl RewriteMarker {
     /// Loads the marker, if it exists.
-    pub(super) fn open(home: &Path, engine: &Path) -> io::Result<Self> {
-        let noted = match fs::read_to_string(home.join(NOTE)) {
+    pub(super) fn open(dir: &Path, engine_dir: &Path) -> io::Result<Self> {
+        let recorded = match fs::read_to_string(dir.join(NOTE)) {
             Ok(text) => parse(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
         Ok(Self {
-            home: home.to_owned(),
-            engine: engine.to_owned(),
-            noted,
+            home: dir.to_owned(),
+            engine: engine_dir.to_owned(),
+            noted: recorded,
         })
     }
 
@@ -53,22 +53,23 @@ impl RewriteMarker {
         let Some(RewriteExtent { name, bytes }) = &self.noted else {
             return Ok(());
         };
+
         let path = self.engine.join(name);
-        let found = fs::metadata(&path).map(|metadata| metadata.len());
-        let replaced = || {
+        let size = fs::metadata(&path).map(|metadata| metadata.len());
+        let is_replaced = || {
             self.last()
                 .is_ok_and(|last| last.is_some_and(|last| last > *name))
         };
-        match found {
-            Ok(found) if found >= *bytes => Ok(()),
-            Ok(found) => {
+        match size {
+            Ok(size) if size >= *bytes => Ok(()),
+            Ok(size) => {
                 let path = path.display();
                 Err(format!(
-                    "{path} is damaged from offset {found} on, of {bytes}"
+                    "{path} is damaged from offset {size} on, of {bytes}"
                 ))
             },
             // rewritten again and deleted, before that was noted
-            Err(_) if replaced() => Ok(()),
+            Err(_) if is_replaced() => Ok(()),
             // never used, and removed before the log was opened
             Err(_) if *bytes <= HEADER_BYTES as u64 => Ok(()),
             Err(error) => Err(format!("{}: {error}", path.display())),
@@ -81,20 +82,23 @@ impl RewriteMarker {
             return Ok(());
         };
         let bytes = used_length(&self.engine.join(&name))?;
-        let now = Some(RewriteExtent { name, bytes });
-        if now == self.noted {
+        let current = Some(RewriteExtent { name, bytes });
+        if current == self.noted {
             return Ok(());
         }
-        let Some(RewriteExtent { name, bytes }) = &now else {
+        let Some(RewriteExtent { name, bytes }) = &current else {
             return Ok(());
         };
-        let (path, temporary) = (self.home.join(NOTE), self.home.join("rewritten.tmp"));
+
+        let path = self.home.join(NOTE);
+        let temporary = self.home.join("rewritten.tmp");
         let mut file = permissions::create(&temporary)?;
         file.write_all(format!("{bytes} {name}\n").as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &path)?;
         File::open(&self.home)?.sync_all()?;
-        self.noted = now;
+
+        self.noted = current;
         Ok(())
     }
 
@@ -120,8 +124,8 @@ pub(super) fn used_length(path: &Path) -> io::Result<u64> {
         let length = usize::try_from(end - start).unwrap_or(BLOCK);
         let block = block.get_mut(..length).unwrap_or_default();
         file.read_exact_at(block, start)?;
-        if let Some(at) = block.iter().rposition(|byte| *byte != 0) {
-            return Ok(start + at as u64 + 1);
+        if let Some(position) = block.iter().rposition(|byte| *byte != 0) {
+            return Ok(start + position as u64 + 1);
         }
         end = start;
     }

@@ -80,8 +80,8 @@ impl SyncMonitor {
     /// Records the end of the flush.
     pub(super) fn end(&self, now: Instant) {
         let mut inner = self.0.lock();
-        if let Some(done) = inner.under_way.take() {
-            inner.record(&done, now);
+        if let Some(sync) = inner.under_way.take() {
+            inner.record(&sync, now);
         }
         inner.evaluate(now);
     }
@@ -97,23 +97,24 @@ impl SyncMonitor {
 }
 
 impl Inner {
-    fn record(&mut self, done: &InFlightSync, now: Instant) {
-        let took = now.saturating_duration_since(done.begun);
-        let slow = took >= done.limit;
+    fn record(&mut self, sync: &InFlightSync, now: Instant) {
+        let duration = now.saturating_duration_since(sync.begun);
+        let slow = duration >= sync.limit;
         if let Some(last) = self.recent.back_mut()
             && !slow
             && !last.slow
             && now.saturating_duration_since(last.begun) < MERGE_WINDOW
         {
             last.ended = now;
-            last.took += took;
+            last.took += duration;
             last.syncs += 1;
             return;
         }
+
         self.recent.push_back(SyncSample {
-            begun: done.begun,
+            begun: sync.begun,
             ended: now,
-            took,
+            took: duration,
             syncs: 1,
             slow,
         });
@@ -128,20 +129,22 @@ impl Inner {
         {
             self.recent.pop_front();
         }
-        let under_way = self.overdue_sync(now);
-        if under_way.is_some() {
+
+        let overdue = self.overdue_sync(now);
+        if overdue.is_some() {
             self.last_slow = Some(now);
         }
-        let goes_on = self.is_persistently_slow(under_way, now);
-        if goes_on {
+        let is_persistent = self.is_persistently_slow(overdue, now);
+        if is_persistent {
             self.when_slow = self.average(true, now);
         }
+
         let was_slow = self.is_slow;
         self.is_slow = if was_slow {
-            let since = self.last_slow.map(|at| now.saturating_duration_since(at));
-            since.is_some_and(|since| since < RECOVERY_PERIOD)
+            let elapsed = self.last_slow.map(|at| now.saturating_duration_since(at));
+            elapsed.is_some_and(|elapsed| elapsed < RECOVERY_PERIOD)
         } else {
-            goes_on
+            is_persistent
         };
         if self.is_slow != was_slow {
             names::disk_slow(self.is_slow, self.reported_latency(now));
@@ -155,23 +158,25 @@ impl Inner {
         if age < sync.limit {
             return None;
         }
-        let since = *sync.suspected.get_or_insert(now);
-        let seen_before = now.saturating_duration_since(since) >= CONFIRM_DELAY;
-        Some((age, seen_before))
+        let overdue_since = *sync.suspected.get_or_insert(now);
+        let is_confirmed = now.saturating_duration_since(overdue_since) >= CONFIRM_DELAY;
+        Some((age, is_confirmed))
     }
 
-    fn is_persistently_slow(&self, under_way: Option<(Duration, bool)>, now: Instant) -> bool {
-        let slow = || self.recent.iter().filter(|past| past.slow);
-        let slow_time: Duration = slow().map(|past| past.took).sum();
-        let good = self.recent.iter().filter(|past| !past.slow);
-        let good_time: Duration = good.map(|past| past.took).sum();
-        let current = under_way.map_or(Duration::ZERO, |(age, _)| age);
-        let stuck = under_way.is_some_and(|(age, seen)| seen && age >= HUNG_THRESHOLD);
-        let first = slow().map(|past| past.begun).min();
-        let for_long = first.is_some_and(|at| now.saturating_duration_since(at) >= SLOW_FOR);
-        let often = slow().count() + usize::from(under_way.is_some()) >= SLOW_SYNCS;
-        let mostly = slow_time + current >= good_time.saturating_mul(SLOW_SHARE);
-        mostly && (stuck || (often && for_long))
+    fn is_persistently_slow(&self, overdue: Option<(Duration, bool)>, now: Instant) -> bool {
+        let slow = || self.recent.iter().filter(|sample| sample.slow);
+        let slow_time: Duration = slow().map(|sample| sample.took).sum();
+        let fast = self.recent.iter().filter(|sample| !sample.slow);
+        let fast_time: Duration = fast.map(|sample| sample.took).sum();
+        let current = overdue.map_or(Duration::ZERO, |(age, _)| age);
+        let is_hung =
+            overdue.is_some_and(|(age, is_confirmed)| is_confirmed && age >= HUNG_THRESHOLD);
+        let first_slow_at = slow().map(|sample| sample.begun).min();
+        let is_prolonged =
+            first_slow_at.is_some_and(|at| now.saturating_duration_since(at) >= SLOW_FOR);
+        let is_frequent = slow().count() + usize::from(overdue.is_some()) >= SLOW_SYNCS;
+        let is_mostly_slow = slow_time + current >= fast_time.saturating_mul(SLOW_SHARE);
+        is_mostly_slow && (is_hung || (is_frequent && is_prolonged))
     }
 
     fn reported_latency(&self, now: Instant) -> Duration {
@@ -185,16 +190,20 @@ impl Inner {
     /// Average duration of all syncs, or only of the slow ones.
     fn average(&self, only_slow: bool, now: Instant) -> Duration {
         let age = |sync: &InFlightSync| now.saturating_duration_since(sync.begun);
-        let late = self
+        let overdue = self
             .under_way
             .as_ref()
             .filter(|sync| age(sync) >= sync.limit);
-        let counted = || self.recent.iter().filter(|past| past.slow || !only_slow);
-        let syncs: u32 = counted().map(|past| past.syncs).sum();
-        let took: Duration = counted().map(|past| past.took).sum();
-        let total = took + late.map(age).unwrap_or_default();
+        let samples = || {
+            self.recent
+                .iter()
+                .filter(|sample| sample.slow || !only_slow)
+        };
+        let syncs: u32 = samples().map(|sample| sample.syncs).sum();
+        let duration: Duration = samples().map(|sample| sample.took).sum();
+        let total = duration + overdue.map(age).unwrap_or_default();
         total
-            .checked_div(syncs + u32::from(late.is_some()))
+            .checked_div(syncs + u32::from(overdue.is_some()))
             .unwrap_or_default()
     }
 }

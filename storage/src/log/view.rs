@@ -70,6 +70,7 @@ impl View {
         let Some((first, _)) = entries.first() else {
             return Ok(());
         };
+
         if self.is_empty() {
             self.clear_recent();
             self.first = *first;
@@ -87,25 +88,25 @@ impl View {
         self.cuts
     }
 
-    pub(super) fn truncate(&mut self, since: u64) {
+    pub(super) fn truncate(&mut self, from_index: u64) {
         self.cuts += 1;
-        let cut = self.recent.split_off(&since);
-        self.recent_bytes -= bytes_of(&cut);
-        self.end = self.end.min(since);
-        self.durable_end = self.durable_end.min(since);
+        let removed = self.recent.split_off(&from_index);
+        self.recent_bytes -= bytes_of(&removed);
+        self.end = self.end.min(from_index);
+        self.durable_end = self.durable_end.min(from_index);
     }
 
-    pub(super) fn purge(&mut self, upto: u64) {
-        let kept = self.recent.split_off(&(upto + 1));
+    pub(super) fn purge(&mut self, last_index: u64) {
+        let retained = self.recent.split_off(&(last_index + 1));
         self.recent_bytes -= bytes_of(&self.recent);
-        self.recent = kept;
-        self.first = self.first.max(upto + 1);
+        self.recent = retained;
+        self.first = self.first.max(last_index + 1);
         self.end = self.end.max(self.first);
     }
 
     /// Everything below `end` is on disk now, unless it was replaced since it was requested.
-    pub(super) fn durable_below(&mut self, end: u64, cuts: u64) {
-        if cuts != self.cuts {
+    pub(super) fn durable_below(&mut self, end: u64, truncations: u64) {
+        if truncations != self.cuts {
             return;
         }
         self.durable_end = self.durable_end.max(end.min(self.end));
@@ -122,13 +123,13 @@ impl View {
 
     /// Splits a range into the part to read from disk and the cached entries.
     pub(super) fn read(&self, range: Range<u64>) -> (Range<u64>, Vec<(u64, Bytes)>) {
-        let own = self.range();
-        let start = range.start.max(own.start);
+        let available = self.range();
+        let start = range.start.max(available.start);
         // a range that begins before the log would have a hole at its start
-        if start != range.start || start >= own.end {
+        if start != range.start || start >= available.end {
             return (0..0, Vec::new());
         }
-        let end = range.end.min(own.end);
+        let end = range.end.min(available.end);
         let recent = self.recent.range(start..end.max(start));
         let recent: Vec<_> = recent.map(|(index, data)| (*index, data.clone())).collect();
         let from_disk_end = recent.first().map_or(end, |(index, _)| *index);

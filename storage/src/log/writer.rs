@@ -49,14 +49,14 @@ impl Writer {
     pub(super) fn new(
         shared: Arc<Shared>,
         high_water: HighWater,
-        flush: u64,
-        cuts: BTreeMap<GroupId, u64>,
+        flush_number: u64,
+        truncations: BTreeMap<GroupId, u64>,
     ) -> Self {
         Self {
             shared,
             high_water,
-            flush,
-            cuts,
+            flush: flush_number,
+            cuts: truncations,
         }
     }
 
@@ -70,37 +70,39 @@ impl Writer {
     }
 
     fn flush(&mut self, requests: Vec<Request>) {
-        let begun_at = Instant::now();
-        let cuts_before = self.cuts.clone();
+        let started_at = Instant::now();
+        let truncations_before = self.cuts.clone();
         let mut batch = Batch::default();
         let mut pending = Vec::with_capacity(requests.len());
         let bytes = requests.iter().map(|request| request.change.bytes()).sum();
-        self.shared.pulse.begin(bytes, begun_at);
+        self.shared.pulse.begin(bytes, started_at);
         let prepared = self.prepare(requests, &mut batch, &mut pending);
         #[cfg(feature = "plant-ack-early")]
         planted::acknowledge(&mut pending);
+
         crash::point("log.flush.before");
-        let written = match prepared {
+        let result = match prepared {
             Ok(()) => {
-                let writing = self.shared.writing.lock();
-                let written = self.shared.disk.write(&mut batch);
-                MutexGuard::unlock_fair(writing);
-                written
+                let guard = self.shared.writing.lock();
+                let result = self.shared.disk.write(&mut batch);
+                MutexGuard::unlock_fair(guard);
+                result
             },
             Err(reason) => Err(WriteFailure::Fatal(reason)),
         };
         self.shared.pulse.end(Instant::now());
-        match written {
+
+        match result {
             Ok(bytes) => {
                 self.flush += 1;
                 crash::point("log.flush.durable");
                 self.note_high_water();
-                names::flushed(begun_at.elapsed(), batch.entries, bytes as u64);
+                names::flushed(started_at.elapsed(), batch.entries, bytes as u64);
                 self.acknowledge(pending);
                 crash::point("log.flush.told");
             },
             Err(WriteFailure::Full) => {
-                self.cuts = cuts_before;
+                self.cuts = truncations_before;
                 self.roll_back(pending);
             },
             Err(WriteFailure::Fatal(reason)) => {
@@ -121,11 +123,12 @@ impl Writer {
         pending: &mut Vec<Pending>,
     ) -> Result<(), String> {
         let mut outcome = batch.put(NODE_REGION, KEY_FLUSH, &(self.flush + 1).to_le_bytes());
+
         for Request {
             group,
             change,
-            cuts,
-            done,
+            cuts: truncations,
+            done: callback,
         } in requests
         {
             let end = match &change {
@@ -138,8 +141,8 @@ impl Writer {
             pending.push(Pending {
                 group,
                 end,
-                cuts,
-                done,
+                cuts: truncations,
+                done: callback,
             });
         }
         outcome
@@ -152,8 +155,9 @@ impl Writer {
                 let Some((first, _)) = entries.first() else {
                     return Ok(());
                 };
-                if let Some(since) = self.cuts.remove(&group) {
-                    if since != *first {
+
+                if let Some(from_index) = self.cuts.remove(&group) {
+                    if from_index != *first {
                         // The new entries do not start at the truncation index, so remove all old
                         // entries first.
                         batch.compact(group, u64::MAX);
@@ -164,16 +168,16 @@ impl Writer {
                 }
                 batch.append(group, entries)
             },
-            Change::Truncate(since) => {
-                let since = self
+            Change::Truncate(from_index) => {
+                let from_index = self
                     .cuts
                     .get(&group)
-                    .map_or(since, |before| since.min(*before));
-                self.cuts.insert(group, since);
-                batch.put(region, KEY_TRUNCATION, &since.to_le_bytes())
+                    .map_or(from_index, |previous| from_index.min(*previous));
+                self.cuts.insert(group, from_index);
+                batch.put(region, KEY_TRUNCATION, &from_index.to_le_bytes())
             },
-            Change::Purge(upto, purged) => {
-                batch.compact(group, upto.saturating_add(1));
+            Change::Purge(last_index, purged) => {
+                batch.compact(group, last_index.saturating_add(1));
                 batch.put(region, key_of(Meta::Purged), &purged)
             },
             Change::Meta(key, value) => batch.put(region, key_of(key), &value),
@@ -199,14 +203,14 @@ impl Writer {
 
     /// Rejects this batch and all queued requests after a full disk.
     fn roll_back(&self, pending: Vec<Pending>) {
-        let waiting = self
+        let queued = self
             .shared
             .roll_back(pending.iter().map(|request| request.group));
-        let requests = pending.len() + waiting.len();
+        let requests = pending.len() + queued.len();
         tracing::error!(requests, "the disk is full: requests rejected");
-        let refused = pending.into_iter().map(|request| request.done);
-        for done in refused.chain(waiting) {
-            done(Err(LogError::Full));
+        let rejected = pending.into_iter().map(|request| request.done);
+        for callback in rejected.chain(queued) {
+            callback(Err(LogError::Full));
         }
     }
 
@@ -227,8 +231,8 @@ mod planted {
 
     pub(super) fn acknowledge(pending: &mut [Pending]) {
         for request in pending {
-            let done = mem::replace(&mut request.done, Box::new(|_| ()));
-            done(Ok(()));
+            let callback = mem::replace(&mut request.done, Box::new(|_| ()));
+            callback(Ok(()));
         }
         thread::park_timeout(Duration::from_millis(20));
     }

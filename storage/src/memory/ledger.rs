@@ -94,12 +94,12 @@ impl MemoryLedger {
     /// Commits the oldest held proposal; false when there is none.
     pub fn release_one(&self) -> bool {
         let mut inner = self.0.lock();
-        let Some(held) = inner.held.pop_front() else {
+        let Some(proposal) = inner.held.pop_front() else {
             return false;
         };
-        let outcome = inner.commit(held.shard, held.term, &held.writes);
+        let outcome = inner.commit(proposal.shard, proposal.term, &proposal.writes);
         drop(inner);
-        if held.answer.send(outcome).is_err() {
+        if proposal.answer.send(outcome).is_err() {
             tracing::debug!("the proposer of a held write no longer waits");
         }
         true
@@ -111,13 +111,13 @@ impl MemoryLedger {
     }
 
     /// Rejects all proposals with this error. `None` clears the fault.
-    pub fn refuse(&self, refusal: Option<ProposeError>) {
-        self.0.lock().refusal = refusal;
+    pub fn refuse(&self, error: Option<ProposeError>) {
+        self.0.lock().refusal = error;
     }
 
     /// Simulates lost responses: proposals commit but resolve to [`ProposeError::Unknown`].
-    pub fn drop_responses(&self, lost: bool) {
-        self.0.lock().answers_lost = lost;
+    pub fn drop_responses(&self, drops_responses: bool) {
+        self.0.lock().answers_lost = drops_responses;
     }
 
     /// Changes or ends the ownership of a shard. Held proposals of another term will be refused.
@@ -154,6 +154,7 @@ impl Inner {
         if target.term != Some(term) {
             return Err(ProposeError::NotOwner);
         }
+
         target.rows.apply(writes);
         self.writes += writes.len() as u64;
         if self.answers_lost {
@@ -191,16 +192,17 @@ impl Ledger for MemoryLedger {
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt {
         let mut inner = self.0.lock();
         inner.proposals += 1;
-        if let Some(refusal) = inner.refusal {
-            return Receipt::ready(Err(refusal));
+        if let Some(error) = inner.refusal {
+            return Receipt::ready(Err(error));
         }
+
         if inner.holding {
-            let (answer, receipt) = Receipt::pending();
+            let (responder, receipt) = Receipt::pending();
             inner.held.push_back(HeldProposal {
                 shard,
                 term,
                 writes,
-                answer,
+                answer: responder,
             });
             return receipt;
         }

@@ -64,16 +64,16 @@ impl MemoryLog {
         let mut inner = self.0.lock();
         inner.holding = false;
         inner.durable = inner.groups.clone();
-        let waiting = std::mem::take(&mut inner.waiting);
+        let callbacks = std::mem::take(&mut inner.waiting);
         drop(inner);
-        for done in waiting {
-            done(Ok(()));
+        for callback in callbacks {
+            callback(Ok(()));
         }
     }
 
     /// Simulates a disk with space for maintenance writes only.
-    pub fn set_maintenance_only(&self, only: bool) {
-        self.0.lock().has_room_for_upkeep_only = only;
+    pub fn set_maintenance_only(&self, is_maintenance_only: bool) {
+        self.0.lock().has_room_for_upkeep_only = is_maintenance_only;
     }
 
     /// Simulates a full disk.
@@ -81,20 +81,20 @@ impl MemoryLog {
         self.0.lock().full = full;
     }
 
-    pub fn set_sync_stats(&self, pace: SyncStats) {
-        self.0.lock().pace = pace;
+    pub fn set_sync_stats(&self, sync_stats: SyncStats) {
+        self.0.lock().pace = sync_stats;
     }
 
-    fn change(&self, group: GroupId, done: WriteCallback, change: impl Fn(&mut Group)) {
+    fn change(&self, group: GroupId, callback: WriteCallback, change: impl Fn(&mut Group)) {
         let mut inner = self.0.lock();
         change(inner.groups.entry(group).or_default());
         if inner.holding {
-            inner.waiting.push_back(done);
+            inner.waiting.push_back(callback);
             return;
         }
         change(inner.durable.entry(group).or_default());
         drop(inner);
-        done(Ok(()));
+        callback(Ok(()));
     }
 }
 
@@ -120,6 +120,7 @@ impl GroupLog for MemoryLog {
         let Some(group) = inner.groups.get(&group) else {
             return Ok(Vec::new());
         };
+
         let mut bytes = 0;
         let mut entries = Vec::new();
         for (expected, (index, data)) in (range.start..range.end).zip(group.entries.range(range)) {
@@ -132,28 +133,28 @@ impl GroupLog for MemoryLog {
         Ok(entries)
     }
 
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback) {
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, callback: WriteCallback) {
         let last = self.range(group).end.checked_sub(1);
         if let Some((index, last)) = gap(last, &entries) {
-            return done(Err(LogError::Gap { group, index, last }));
+            return callback(Err(LogError::Gap { group, index, last }));
         }
         if self.0.lock().full {
-            return done(Err(LogError::Full));
+            return callback(Err(LogError::Full));
         }
-        self.change(group, done, |group| {
+        self.change(group, callback, |group| {
             group.entries.extend(entries.iter().cloned());
         });
     }
 
-    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback) {
-        self.change(group, done, |group| {
-            group.entries.split_off(&since);
+    fn truncate(&self, group: GroupId, from_index: u64, callback: WriteCallback) {
+        self.change(group, callback, |group| {
+            group.entries.split_off(&from_index);
         });
     }
 
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback) {
-        self.change(group, done, |group| {
-            group.entries = group.entries.split_off(&(upto + 1));
+    fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback) {
+        self.change(group, callback, |group| {
+            group.entries = group.entries.split_off(&(last_index + 1));
             group.metas.insert(Meta::Purged, purged.clone());
         });
     }
@@ -166,14 +167,14 @@ impl GroupLog for MemoryLog {
             .and_then(|group| group.metas.get(&key).cloned())
     }
 
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback) {
-        self.change(group, done, |group| {
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, callback: WriteCallback) {
+        self.change(group, callback, |group| {
             group.metas.insert(key, value.clone());
         });
     }
 
-    fn remove(&self, group: GroupId, done: WriteCallback) {
-        self.change(group, done, |group| *group = Group::default());
+    fn remove(&self, group: GroupId, callback: WriteCallback) {
+        self.change(group, callback, |group| *group = Group::default());
     }
 
     fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {

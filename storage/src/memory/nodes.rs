@@ -23,13 +23,13 @@ pub struct OneNode {
 }
 
 impl OneNode {
-    pub fn new(me: NodeId, ledger: Arc<dyn Ledger>) -> Self {
-        Self::with_boot(me, Boot(1), ledger)
+    pub fn new(node_id: NodeId, ledger: Arc<dyn Ledger>) -> Self {
+        Self::with_boot(node_id, Boot(1), ledger)
     }
 
-    pub fn with_boot(me: NodeId, boot: Boot, ledger: Arc<dyn Ledger>) -> Self {
+    pub fn with_boot(node_id: NodeId, boot: Boot, ledger: Arc<dyn Ledger>) -> Self {
         Self {
-            me,
+            me: node_id,
             boot,
             ledger,
             changes: watch::Sender::new(0),
@@ -84,9 +84,9 @@ struct Known {
 
 impl MemoryNodes {
     /// Creates a view without peers or owners.
-    pub fn new(me: NodeId, boot: Boot) -> Self {
+    pub fn new(node_id: NodeId, boot: Boot) -> Self {
         Self {
-            me,
+            me: node_id,
             boot,
             known: Mutex::default(),
             changes: watch::Sender::new(0),
@@ -94,12 +94,12 @@ impl MemoryNodes {
     }
 
     pub fn set_owner(&self, shard: ShardId, owner: Option<Owner>) {
-        let mut known = self.known.lock();
+        let mut state = self.known.lock();
         match owner {
-            Some(owner) => known.owners.insert(shard, owner),
-            None => known.owners.remove(&shard),
+            Some(owner) => state.owners.insert(shard, owner),
+            None => state.owners.remove(&shard),
         };
-        drop(known);
+        drop(state);
         self.changed();
     }
 
@@ -141,8 +141,8 @@ impl Nodes for MemoryNodes {
     }
 
     fn oldest_release(&self) -> Release {
-        let set = self.known.lock().oldest_release;
-        set.unwrap_or(Release::THIS)
+        let release = self.known.lock().oldest_release;
+        release.unwrap_or(Release::THIS)
     }
 
     fn changes(&self) -> watch::Receiver<u64> {

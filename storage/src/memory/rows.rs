@@ -45,7 +45,7 @@ impl Rows {
         };
         self.0
             .range((start, Bound::Unbounded))
-            .take_while(|((of, key), _)| *of == table && key.starts_with(prefix))
+            .take_while(|((row_table, key), _)| *row_table == table && key.starts_with(prefix))
             .take(limit)
             .map(|((_, key), value)| (key.clone(), value.clone()))
             .collect()
@@ -60,7 +60,7 @@ impl Rows {
     fn keys_with_prefix(&self, table: Table, prefix: &[u8]) -> Vec<Vec<u8>> {
         self.0
             .range((table, prefix.to_vec())..)
-            .take_while(|((of, key), _)| *of == table && key.starts_with(prefix))
+            .take_while(|((row_table, key), _)| *row_table == table && key.starts_with(prefix))
             .map(|((_, key), _)| key.clone())
             .collect()
     }

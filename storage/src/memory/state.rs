@@ -69,16 +69,16 @@ impl MemoryState {
     fn with_intact_shard<T>(
         &self,
         shard: ShardId,
-        then: impl FnOnce(&mut Shard) -> T,
+        f: impl FnOnce(&mut Shard) -> T,
     ) -> Result<T, StateError> {
         let mut inner = self.0.lock();
-        let of = inner.shards.entry(shard).or_default();
-        match &of.damage {
+        let state = inner.shards.entry(shard).or_default();
+        match &state.damage {
             Some(detail) => Err(StateError::Damaged {
                 shard,
                 detail: detail.clone(),
             }),
-            None => Ok(then(of)),
+            None => Ok(f(state)),
         }
     }
 
@@ -86,7 +86,7 @@ impl MemoryState {
         &self,
         shard: ShardId,
         table: Table,
-        then: impl FnOnce(&Rows) -> T,
+        f: impl FnOnce(&Rows) -> T,
     ) -> Result<T, ReadError> {
         match self.0.lock().shards.get(&shard) {
             Some(Shard {
@@ -96,7 +96,7 @@ impl MemoryState {
                 table,
                 detail: detail.clone(),
             }),
-            Some(shard) => Ok(then(&shard.rows)),
+            Some(shard) => Ok(f(&shard.rows)),
             None => Ok(T::default()),
         }
     }
@@ -144,20 +144,21 @@ impl State for MemoryState {
     }
 
     fn snapshot(&self, shard: ShardId) -> Result<Snapshot, StateError> {
-        let io = |error: std::io::Error| StateError::Io(error.to_string());
+        let io_error = |error: std::io::Error| StateError::Io(error.to_string());
         let latest = self.latest_snapshot(shard)?.map(|latest| latest.mark.index);
         if latest > Some(self.applied(shard)?.index) {
             let detail = "a newer snapshot is waiting to be installed".to_owned();
             return Err(StateError::Snapshot { shard, detail });
         }
-        let bytes = self.with_intact_shard(shard, |of| {
-            let mut writer = snapshot::Writer::begin(Vec::new(), shard, &of.mark())?;
-            for (table, key, value) in of.rows.iter() {
+
+        let bytes = self.with_intact_shard(shard, |state| {
+            let mut writer = snapshot::Writer::begin(Vec::new(), shard, &state.mark())?;
+            for (table, key, value) in state.rows.iter() {
                 writer.row(table as u8, key, value)?;
             }
             writer.finish().map(|(bytes, _)| bytes)
         })?;
-        self.receive_snapshot(shard, &bytes.map_err(io)?)
+        self.receive_snapshot(shard, &bytes.map_err(io_error)?)
     }
 
     fn latest_snapshot(&self, shard: ShardId) -> Result<Option<Snapshot>, StateError> {
@@ -166,11 +167,11 @@ impl State for MemoryState {
 
     fn begin_receive(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
         let mut inner = self.0.lock();
-        let gathered = inner.incoming.entry(shard).or_default();
-        if gathered.0 != id {
-            *gathered = (id, Vec::new());
+        let transfer = inner.incoming.entry(shard).or_default();
+        if transfer.0 != id {
+            *transfer = (id, Vec::new());
         }
-        Ok(gathered.1.len() as u64)
+        Ok(transfer.1.len() as u64)
     }
 
     fn receive(
@@ -180,21 +181,21 @@ impl State for MemoryState {
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, StateError> {
-        let here = self.begin_receive(shard, id)?;
-        if here != offset {
-            return Ok(here);
+        let received_bytes = self.begin_receive(shard, id)?;
+        if received_bytes != offset {
+            return Ok(received_bytes);
         }
         let mut inner = self.0.lock();
-        let gathered = &mut inner.incoming.entry(shard).or_default().1;
-        gathered.extend_from_slice(bytes);
-        Ok(gathered.len() as u64)
+        let buffer = &mut inner.incoming.entry(shard).or_default().1;
+        buffer.extend_from_slice(bytes);
+        Ok(buffer.len() as u64)
     }
 
     fn finish_receive(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
         self.begin_receive(shard, id)?;
-        let gathered = self.0.lock().incoming.remove(&shard).unwrap_or_default().1;
-        let mark = snapshot::read(&mut gathered.as_slice(), shard, |_, _, _| Ok(()))?;
-        Ok(Snapshot::in_memory(shard, mark, gathered.into()))
+        let bytes = self.0.lock().incoming.remove(&shard).unwrap_or_default().1;
+        let mark = snapshot::read(&mut bytes.as_slice(), shard, |_, _, _| Ok(()))?;
+        Ok(Snapshot::in_memory(shard, mark, bytes.into()))
     }
 
     fn adopt(&self, received: &Snapshot) -> Result<Snapshot, StateError> {
@@ -219,6 +220,7 @@ impl State for MemoryState {
             writes.push(Write::put(table, key, value.to_vec()));
             Ok(())
         })?;
+
         let mut rows = Rows::default();
         rows.apply(&writes);
         let shard = Shard {

@@ -50,47 +50,47 @@ struct Session1 {
 }
 
 impl From<DeviceRecord1> for DeviceRecord {
-    fn from(before: DeviceRecord1) -> Self {
+    fn from(old: DeviceRecord1) -> Self {
         Self {
-            kind: before.kind,
-            listed: before.listed,
-            presence: before.presence,
-            reason: before.reason,
-            since: before.since,
-            evidence: before.evidence,
-            flaps: before.flaps,
-            epoch: before.epoch,
-            version_number: before.version_number,
-            session: before.session.map(Session::from),
-            pending_wills: before.pending_wills,
-            attributes: before.attributes,
-            revision: before.revision,
-            created_at: before.created_at,
-            last_seen: before.last_seen,
-            last_error: before.last_error,
-            config_version: before.config_version,
+            kind: old.kind,
+            listed: old.listed,
+            presence: old.presence,
+            reason: old.reason,
+            since: old.since,
+            evidence: old.evidence,
+            flaps: old.flaps,
+            epoch: old.epoch,
+            version_number: old.version_number,
+            session: old.session.map(Session::from),
+            pending_wills: old.pending_wills,
+            attributes: old.attributes,
+            revision: old.revision,
+            created_at: old.created_at,
+            last_seen: old.last_seen,
+            last_error: old.last_error,
+            config_version: old.config_version,
             unproven: false,
         }
     }
 }
 
 impl From<Session1> for Session {
-    fn from(before: Session1) -> Self {
+    fn from(old: Session1) -> Self {
         Self {
-            epoch: before.epoch,
-            kind: before.kind,
-            protocol: before.protocol,
-            clean: before.clean,
-            expiry: before.expiry,
-            durable: before.durable,
-            will: before.will,
-            keep_alive: before.keep_alive,
-            principal: before.principal,
-            ip: before.ip,
-            listener: before.listener,
-            connected_at: before.connected_at,
-            version_number: before.version_number,
-            link: before.link,
+            epoch: old.epoch,
+            kind: old.kind,
+            protocol: old.protocol,
+            clean: old.clean,
+            expiry: old.expiry,
+            durable: old.durable,
+            will: old.will,
+            keep_alive: old.keep_alive,
+            principal: old.principal,
+            ip: old.ip,
+            listener: old.listener,
+            connected_at: old.connected_at,
+            version_number: old.version_number,
+            link: old.link,
             // Format 1 did not store the gateway.
             gateway: NodeId(0),
             gateway_boot: 0,

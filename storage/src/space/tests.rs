@@ -70,15 +70,17 @@ fn until_admitted(space: &DiskSpace) {
 #[test]
 fn a_read_only_file_system_is_distinguished_from_a_full_one() {
     let kind = Arc::new(Mutex::new(io::ErrorKind::ReadOnlyFilesystem));
-    let asked = Arc::clone(&kind);
-    let probe: Probe = Arc::new(move || Err((*asked.lock()).into()));
+    let probe_kind = Arc::clone(&kind);
+    let probe: Probe = Arc::new(move || Err((*probe_kind.lock()).into()));
     let space = DiskSpace::new(probe, 1600, Duration::ZERO);
+
     assert_eq!(admitted(&space), 0);
-    let told = space.status_message();
+    let message = space.status_message();
     assert!(
-        told.contains("read-only") && !told.contains("free some space"),
-        "{told}"
+        message.contains("read-only") && !message.contains("free some space"),
+        "{message}"
     );
+
     *kind.lock() = io::ErrorKind::StorageFull;
     assert_eq!(admitted(&space), 0);
     assert!(space.status_message().contains("free some space"));

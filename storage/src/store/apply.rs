@@ -42,30 +42,33 @@ pub(super) fn apply(
 ) -> Result<usize, RowError> {
     let changes = changes(rows, shard, applied, plan)?;
     let count = changes.len();
-    let before = (applied.mark.index, applied.mark.meta.clone());
+    let previous = (applied.mark.index, applied.mark.meta.clone());
+
     let mut rest = changes.into_iter().peekable();
     loop {
         let chunk: Vec<_> = rest.by_ref().take(TOUCHED_MAX).collect();
-        let more = rest.peek().is_some();
-        let others = chunk.iter().filter_map(|change| change.before);
-        let others = others.fold(applied.mark.digest, Digest::minus);
+        let has_more = rest.peek().is_some();
+        let untouched_digest = chunk.iter().filter_map(|change| change.before);
+        let untouched_digest = untouched_digest.fold(applied.mark.digest, Digest::minus);
         let intent = Intent {
             index,
             meta: meta.to_vec(),
-            index_before: before.0,
-            meta_before: before.1.clone(),
-            more,
-            others: others.0,
+            index_before: previous.0,
+            meta_before: previous.1.clone(),
+            more: has_more,
+            others: untouched_digest.0,
             touched: chunk.iter().map(touched).collect(),
         };
+
         put_progress(rows, shard, &Progress::Intent(intent))?;
         for change in chunk {
             write(rows, applied, change)?;
         }
-        if !more {
+        if !has_more {
             break;
         }
     }
+
     rows.sync_large_pages()?;
     applied.mark.index = index;
     applied.mark.meta = meta.to_vec();
@@ -128,19 +131,20 @@ fn changes<'a>(
         if old == *value {
             continue;
         }
+
         let (table, key) = split(row_key);
-        let before = old.as_ref().map(|old| digest::hash_row(table, key, old));
+        let old_hash = old.as_ref().map(|old| digest::hash_row(table, key, old));
         if let Some(pinned) = &mut applied.pinned {
             pinned.save(row_key, old);
         }
-        let after = value.as_deref().map(|value| {
+        let new_row = value.as_deref().map(|value| {
             let hash = digest::hash_row(table, key, value);
             (value, hash)
         });
         changes.push(Change {
             row_key,
-            before,
-            after,
+            before: old_hash,
+            after: new_row,
         });
     }
     Ok(changes)
@@ -160,15 +164,15 @@ fn touched(change: &Change<'_>) -> Touched {
 fn write(rows: &Rows, applied: &mut Applied, change: Change<'_>) -> Result<(), RowError> {
     let Change {
         row_key,
-        before,
-        after,
+        before: old_hash,
+        after: new_row,
     } = change;
-    let hash = after.as_ref().map(|(_, hash)| *hash);
+    let hash = new_row.as_ref().map(|(_, hash)| *hash);
     crash::point("state.row.before");
-    match &after {
+    match &new_row {
         Some((value, _)) => rows.put(row_key, value)?,
         None => rows.remove(row_key)?,
     }
-    applied.replaced(row_key, before, hash);
+    applied.replaced(row_key, old_hash, hash);
     Ok(())
 }

@@ -42,12 +42,13 @@ impl LargePages {
     /// Syncs new blob files. Costs one `stat` if there are none.
     pub(super) fn sync(&self) -> io::Result<()> {
         let mut synced = self.synced.lock();
-        let changed = fs::metadata(&self.dir)?.modified()?;
-        if synced.changed == Some(changed) {
+        let modified_at = fs::metadata(&self.dir)?.modified()?;
+        if synced.changed == Some(modified_at) {
             return Ok(());
         }
+
         let mut names = BTreeSet::new();
-        let mut is_new = false;
+        let mut has_new_files = false;
         for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
             if !synced.names.contains(&name) {
@@ -58,16 +59,17 @@ impl LargePages {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                     Err(error) => return Err(error),
                 }
-                is_new = true;
+                has_new_files = true;
             }
             names.insert(name);
         }
-        if is_new {
+        if has_new_files {
             File::open(&self.dir)?.sync_all()?;
         }
-        let is_settled = changed.elapsed().is_ok_and(|age| age > CLOCK_STEP);
+
+        let is_settled = modified_at.elapsed().is_ok_and(|age| age > CLOCK_STEP);
         *synced = Synced {
-            changed: is_settled.then_some(changed),
+            changed: is_settled.then_some(modified_at),
             names,
         };
         Ok(())

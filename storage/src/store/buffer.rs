@@ -78,6 +78,7 @@ impl WriteBuffer {
                 .insert(row_key(shard, write.table as u8, &write.key), value);
             self.bytes -= replaced.as_ref().map_or(0, bytes);
         }
+
         self.index = index;
         meta.clone_into(&mut self.meta);
     }
@@ -100,7 +101,8 @@ impl Shard {
         let start = after
             .filter(|after| *after >= prefix)
             .map_or(Bound::Included(prefix), Bound::Excluded);
-        let (mut merged, mut deletions) = (Plan::new(), 0);
+        let mut merged = Plan::new();
+        let mut deletions = 0;
         let buffer = self.buffer.read();
         for (key, value) in buffer.rows.range::<[u8], _>((start, Bound::Unbounded)) {
             if !key.starts_with(prefix) || merged.len() - deletions == limit {
@@ -110,6 +112,7 @@ impl Shard {
             merged.insert(key.clone(), value.clone());
         }
         drop(buffer);
+
         let stored = rows.scan(prefix, after, limit.saturating_add(deletions))?;
         if merged.is_empty() {
             return Ok(stored);
@@ -145,6 +148,7 @@ impl StateStore {
             crash::point("state.apply.after");
             return Some(Ok(()));
         }
+
         let is_quick = is_small(writes)
             && buffer.rows.len() <= INLINE_WRITES_MAX
             && buffer.bytes <= INLINE_BYTES_MAX;
@@ -178,6 +182,7 @@ impl StateStore {
         if !self.space.admits(WritePurpose::Maintenance) {
             return Err(StateError::Full);
         }
+
         crash::point("state.apply.before");
         let _storing = self.shard(id)?.storing.lock();
         let changed = self.with_rows(id, |rows| {
@@ -203,11 +208,11 @@ impl StateStore {
 
     pub(super) fn flush_all(&self) {
         let shards = self.shards.iter().enumerate();
-        for (at, shard) in shards.filter(|(_, shard)| !shard.buffer.read().rows.is_empty()) {
-            let flushed = self.flush_shard(self.id_at(at), &mut shard.applied.lock());
+        for (index, shard) in shards.filter(|(_, shard)| !shard.buffer.read().rows.is_empty()) {
+            let result = self.flush_shard(self.id_at(index), &mut shard.applied.lock());
             // The next flush retries after a full disk, and damage is reported already.
-            if let Err(StateError::Io(detail)) = flushed {
-                self.quarantine(self.id_at(at), &detail);
+            if let Err(StateError::Io(detail)) = result {
+                self.quarantine(self.id_at(index), &detail);
             }
         }
     }
@@ -215,10 +220,12 @@ impl StateStore {
     /// The position that a flush would reach. Writes nothing, because the disk may be full.
     pub(super) fn buffered_mark(&self, id: ShardId) -> Result<AppliedMark, StateError> {
         let shard = self.intact_shard(id)?;
-        let (applied, buffer) = (shard.applied.lock(), shard.buffer.read());
+        let applied = shard.applied.lock();
+        let buffer = shard.buffer.read();
         if buffer.rows.is_empty() {
             return Ok(applied.mark.clone());
         }
+
         let mut digest = applied.mark.digest;
         for (row_key, value) in &buffer.rows {
             let (table, key) = split(row_key);

@@ -13,8 +13,8 @@ pub(super) const PAGE: usize = 512;
 
 /// Verifies that all rows are present and intact, and returns the applied position.
 pub(super) fn check(rows: &Rows, shard: ShardId) -> Result<AppliedMark, RowError> {
-    let own = row_key(shard, PROGRESS_TABLE, &[]);
-    let progress = match rows.get(&own)? {
+    let progress_key = row_key(shard, PROGRESS_TABLE, &[]);
+    let progress = match rows.get(&progress_key)? {
         Some(bytes) => {
             Progress::decode(&bytes).map_err(|error| RowError::Record(error.to_string()))?
         },
@@ -26,30 +26,31 @@ pub(super) fn check(rows: &Rows, shard: ShardId) -> Result<AppliedMark, RowError
             "a rebuild of the shard was interrupted".to_owned(),
         ));
     };
-    let mut proof = IntentVerifier::new(intent);
+
+    let mut verifier = IntentVerifier::new(intent);
     each_row(rows, shard, |key, value| {
         let (table, row) = split(key);
-        proof.row(
+        verifier.row(
             key.get(2..).unwrap_or_default(),
             digest::hash_row(table, row, value),
         );
         Ok(())
     })?;
-    proof.finish().map_err(RowError::Record)
+    verifier.finish().map_err(RowError::Record)
 }
 
 /// Calls `each` with the full key and the value of every row except the progress record.
 pub(super) fn each_row(
     rows: &Rows,
     shard: ShardId,
-    mut each: impl FnMut(&[u8], &[u8]) -> Result<(), RowError>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), RowError>,
 ) -> Result<(), RowError> {
     let prefix = shard.0.to_be_bytes();
     let mut after = row_key(shard, PROGRESS_TABLE, &[]);
     loop {
         let page = rows.scan(&prefix, Some(&after), PAGE)?;
         for (key, value) in &page {
-            each(key, value)?;
+            visit(key, value)?;
         }
         match page.into_iter().next_back() {
             Some((last, _)) => after = last,

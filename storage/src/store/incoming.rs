@@ -46,8 +46,8 @@ impl Incoming {
     /// Starts or resumes a transfer and returns the number of bytes received.
     pub(super) fn begin(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
         let path = self.path(shard);
-        let before = self.ids.lock().insert(shard, id);
-        if before != Some(id) {
+        let previous_id = self.ids.lock().insert(shard, id);
+        if previous_id != Some(id) {
             remove(&path)?;
         }
         match fs::metadata(&path) {
@@ -65,10 +65,11 @@ impl Incoming {
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, StateError> {
-        let here = self.begin(shard, id)?;
-        if here != offset {
-            return Ok(here);
+        let received_bytes = self.begin(shard, id)?;
+        if received_bytes != offset {
+            return Ok(received_bytes);
         }
+
         let path = self.path(shard);
         let mut options = OpenOptions::new();
         let mut file = options
@@ -77,6 +78,7 @@ impl Incoming {
             .mode(FILE_MODE)
             .open(&path)
             .map_err(to_state_error)?;
+
         crash::point("snapshot.piece.before");
         if let Err(error) = file.write_all(bytes) {
             // Roll back a partial write so that the transfer can resume.
@@ -84,6 +86,7 @@ impl Incoming {
             return Err(to_state_error(error));
         }
         crash::point("snapshot.piece.after");
+
         let end = offset + bytes.len() as u64;
         if end / SYNC_BYTES > offset / SYNC_BYTES
             && let Err(error) = file.sync_data()
@@ -99,14 +102,15 @@ impl Incoming {
     pub(super) fn check(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
         self.begin(shard, id)?;
         let path = self.path(shard);
-        let checked = File::open(&path).map_err(to_state_error).and_then(|file| {
+        let result = File::open(&path).map_err(to_state_error).and_then(|file| {
             let mark = snapshot::read(&mut BufReader::new(&file), shard, |_, _, _| Ok(()))?;
             file.sync_all().map_err(to_state_error)?;
             Ok(mark)
         });
+
         // The next transfer starts from scratch, even with the same ID.
         self.ids.lock().remove(&shard);
-        match checked {
+        match result {
             Ok(mark) => Ok(Snapshot::in_file(shard, mark, path)),
             Err(error) => {
                 remove(&path)?;

@@ -35,14 +35,15 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
         .space
         .clone()
         .unwrap_or_else(|| Arc::new(DiskSpace::for_dir(&options.dir, 0)));
-    let told = |error: io::Error| {
+    let record_error = |error: io::Error| {
         if is_disk_unwritable(&error) {
             space.record_rejected_write(&error);
         }
         to_state_error(error)
     };
-    permissions::dir(&options.dir).map_err(told)?;
-    let snapshots = Snapshots::open(options.dir.join("snapshots")).map_err(told)?;
+
+    permissions::dir(&options.dir).map_err(record_error)?;
+    let snapshots = Snapshots::open(options.dir.join("snapshots")).map_err(record_error)?;
     if let Err(error) = remove_spare(&options.dir) {
         tracing::warn!(%error, "cannot delete the unused copy of the state store");
     }
@@ -67,13 +68,14 @@ pub(super) fn open_rows(
         },
         Err(OpenRowsError::Broken(reason)) => reason,
     };
-    let aside = set_aside(&options.dir, &dir).map_err(to_state_error)?;
+
+    let moved_to = set_aside(&options.dir, &dir).map_err(to_state_error)?;
     tracing::error!(
         reason,
-        aside = %aside.display(),
+        aside = %moved_to.display(),
         "cannot open the state store: moved it aside to rebuild it from snapshots and the Raft log"
     );
-    open_and_check(&dir, options, space).map_err(|unopened| match unopened {
+    open_and_check(&dir, options, space).map_err(|error| match error {
         OpenRowsError::Full => StateError::Full,
         OpenRowsError::Broken(reason) => StateError::Io(reason),
     })
@@ -90,15 +92,15 @@ fn open_and_check(
     options: &StateOptions,
     space: &Arc<DiskSpace>,
 ) -> Result<Checked, OpenRowsError> {
-    let refusals = space.refusals();
-    try_to_open(dir, options, space).map_err(|failed| match failed {
+    let rejections_before = space.refusals();
+    try_to_open(dir, options, space).map_err(|failure| match failure {
         // sled reports arbitrary errors after a rejected write or while the disk fills up.
         Ok(RowError::Full) => {
             space.record_rejected_write(&"not enough disk space to open the state");
             OpenRowsError::Full
         },
-        _ if space.refusals() != refusals || space.is_exhausted() => OpenRowsError::Full,
-        Ok(fault) => OpenRowsError::Broken(format!("{fault:?}")),
+        _ if space.refusals() != rejections_before || space.is_exhausted() => OpenRowsError::Full,
+        Ok(error) => OpenRowsError::Broken(format!("{error:?}")),
         Err(panic) => OpenRowsError::Broken(panic),
     })
 }
@@ -117,6 +119,7 @@ fn try_to_open(
     .map_err(Ok)?;
     permissions::restrict_permissions(dir)
         .map_err(|error| Ok(RowError::Store(error.to_string())))?;
+
     let mut shards = Vec::with_capacity(usize::from(options.shards) + 1);
     for id in (0..options.shards).map(ShardId).chain([ShardId::META]) {
         let shard = Shard::default();
@@ -126,7 +129,7 @@ fn try_to_open(
                 tracing::error!(shard = %id, detail, "shard is damaged and will be rebuilt");
                 shard.set_damaged(detail);
             },
-            Err(fault @ (RowError::Full | RowError::Store(_))) => return Err(Ok(fault)),
+            Err(error @ (RowError::Full | RowError::Store(_))) => return Err(Ok(error)),
         }
         shards.push(shard);
     }
@@ -143,7 +146,10 @@ fn remove_unfinished(dir: &Path) -> io::Result<()> {
     };
     for file in files {
         let path = file?.path();
-        if path.extension().is_some_and(|kind| kind == "generating") {
+        if path
+            .extension()
+            .is_some_and(|extension| extension == "generating")
+        {
             fs::remove_file(path)?;
         }
     }
@@ -155,20 +161,22 @@ pub(super) fn is_in_use(reason: &str) -> bool {
     reason.contains("could not acquire lock")
 }
 
-pub(super) fn set_aside(home: &Path, dir: &Path) -> io::Result<PathBuf> {
+pub(super) fn set_aside(state_dir: &Path, dir: &Path) -> io::Result<PathBuf> {
     let mut numbers: Vec<u32> = Vec::new();
-    for file in fs::read_dir(home)? {
+    for file in fs::read_dir(state_dir)? {
         let name = file?.file_name();
         let number = name.to_str().and_then(|name| name.strip_prefix("damaged-"));
         numbers.extend(number.and_then(|number| number.parse::<u32>().ok()));
     }
     numbers.sort_unstable();
-    let path = |number: u32| home.join(format!("damaged-{number}"));
+
+    let path = |number: u32| state_dir.join(format!("damaged-{number}"));
     let excess = (numbers.len() + 1).saturating_sub(SET_ASIDE_MAX);
     for number in numbers.iter().take(excess) {
         fs::remove_dir_all(path(*number))?;
     }
-    let aside = path(numbers.last().map_or(1, |last| last + 1));
-    fs::rename(dir, &aside)?;
-    Ok(aside)
+
+    let target = path(numbers.last().map_or(1, |last| last + 1));
+    fs::rename(dir, &target)?;
+    Ok(target)
 }

@@ -60,13 +60,14 @@ impl StateStore {
     pub(super) fn write_snapshot(
         &self,
         id: ShardId,
-        pinned: impl FnOnce(),
+        on_pinned: impl FnOnce(),
     ) -> Result<Snapshot, StateError> {
         let _snapshotting = self.shard(id)?.snapshotting.lock();
         let shard = self.intact_shard(id)?;
         let mut applied = shard.applied.lock();
         self.flush_shard(id, &mut applied)?;
         let mark = applied.mark.clone();
+
         // A leader's snapshot waits there to be installed, and the log may be cleared already: older rows must not replace it.
         if self.snapshots.is_newer(id, &mark)? {
             let detail = "a newer snapshot is waiting to be installed".to_owned();
@@ -75,17 +76,19 @@ impl StateStore {
         if !self.space.fits(self.snapshots.bytes_of(id)) {
             return Err(StateError::Full);
         }
+
         applied.pinned = Some(Pinned {
             after: row_key(id, PROGRESS_TABLE, &[]),
             saved: BTreeMap::new(),
         });
         drop(applied);
-        pinned();
-        let written = self
+        on_pinned();
+
+        let result = self
             .snapshots
             .replace(id, &mark, |out| self.copy_pinned(id, &mark, out));
         shard.applied.lock().pinned = None;
-        written
+        result
     }
 
     fn copy_pinned(
@@ -96,7 +99,9 @@ impl StateStore {
     ) -> Result<(), StateError> {
         let file = out.get_ref().try_clone().map_err(to_state_error)?;
         let mut writer = snapshot::Writer::begin(out, id, mark).map_err(to_state_error)?;
-        let (mut is_last, mut unsynced) = (false, 0);
+
+        let mut is_last = false;
+        let mut unsynced = 0;
         while !is_last {
             let mut applied = self.intact_shard(id)?.applied.lock();
             let page = self.with_rows(id, |rows| {
@@ -108,6 +113,7 @@ impl StateStore {
                 Ok(pinned.restore(page))
             })?;
             MutexGuard::unlock_fair(applied);
+
             for (key, value) in &page {
                 let (table, row) = split(key);
                 writer.row(table, row, value).map_err(to_state_error)?;
@@ -118,6 +124,7 @@ impl StateStore {
                 unsynced = 0;
             }
         }
+
         let (_, digest) = writer.finish().map_err(to_state_error)?;
         if digest == mark.digest {
             return Ok(());

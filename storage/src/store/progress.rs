@@ -70,14 +70,14 @@ pub(super) struct IntentVerifier {
 
 impl IntentVerifier {
     pub(super) fn new(intent: Intent) -> Self {
-        let found = intent
+        let hashes = intent
             .touched
             .iter()
             .map(|row| (row.key.clone(), None))
             .collect();
         Self {
             intent,
-            found,
+            found: hashes,
             others: Digest::default(),
         }
     }
@@ -85,7 +85,7 @@ impl IntentVerifier {
     /// Adds a row. `key` includes the table number.
     pub(super) fn row(&mut self, key: &[u8], hash: u128) {
         match self.found.get_mut(key) {
-            Some(found) => *found = Some(hash),
+            Some(slot) => *slot = Some(hash),
             None => self.others = self.others.plus(hash),
         }
     }
@@ -98,14 +98,16 @@ impl IntentVerifier {
                     .to_owned(),
             );
         }
-        let mut whole = true;
+
+        let mut is_complete = true;
         for Touched { key, before, after } in &self.intent.touched {
-            let found = self.found.get(key).copied().flatten();
-            if found != *before && found != *after {
+            let hash = self.found.get(key).copied().flatten();
+            if hash != *before && hash != *after {
                 return Err("a row of the last batch is neither old nor new".to_owned());
             }
-            whole &= found == *after;
+            is_complete &= hash == *after;
         }
+
         let digest = self
             .found
             .values()
@@ -116,10 +118,10 @@ impl IntentVerifier {
             meta,
             index_before,
             meta_before,
-            more,
+            more: has_more,
             ..
         } = self.intent;
-        Ok(if whole && !more {
+        Ok(if is_complete && !has_more {
             AppliedMark {
                 index,
                 digest,

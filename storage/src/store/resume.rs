@@ -32,6 +32,7 @@ impl StateStore {
         if !self.is_stalled() || !self.space.admits(WritePurpose::Replication) {
             return Vec::new();
         }
+
         // Fence all shards, so that no call sees rows that differ from the applied position.
         for shard in &self.shards {
             shard.set_behind(true);
@@ -40,12 +41,13 @@ impl StateStore {
             tracing::warn!("cannot reopen the state store yet: it is in use");
             return Vec::new();
         };
+
         drop(rows.take());
         match self.open_unlocked() {
-            Ok((opened, found)) => {
-                *rows = Some(opened);
+            Ok((reopened, recovered)) => {
+                *rows = Some(reopened);
                 drop(rows);
-                self.adopt_recovered(found)
+                self.adopt_recovered(recovered)
             },
             Err(error) => {
                 tracing::error!(%error, "cannot reopen the state store yet");
@@ -62,32 +64,32 @@ impl StateStore {
                     if waited >= UNLOCK_TIMEOUT {
                         // A thread of the old store is stuck forever on the rejected write and
                         // keeps its files locked.
-                        let aside = Directories::find(&self.options.dir)
-                            .and_then(|found| set_aside(&self.options.dir, &found.active))
+                        let moved_to = Directories::find(&self.options.dir)
+                            .and_then(|dirs| set_aside(&self.options.dir, &dirs.active))
                             .map_err(|error| StateError::Io(error.to_string()))?;
                         tracing::warn!(
                             "the state store is still locked: rebuilding it from snapshots and the Raft log"
                         );
-                        if let Err(error) = fs::remove_dir_all(&aside) {
-                            let aside = aside.display();
-                            tracing::warn!(%error, %aside, "cannot delete the old state store, which still uses disk space");
+                        if let Err(error) = fs::remove_dir_all(&moved_to) {
+                            let moved_to = moved_to.display();
+                            tracing::warn!(%error, aside = %moved_to, "cannot delete the old state store, which still uses disk space");
                         }
                     }
                     waited += RETRY_INTERVAL;
                     thread::park_timeout(RETRY_INTERVAL);
                 },
-                done => return done,
+                result => return result,
             }
         }
     }
 
     /// Adopts the recovered positions and returns the shards that lost rows.
-    fn adopt_recovered(&self, found: Vec<Shard>) -> Vec<ShardId> {
+    fn adopt_recovered(&self, recovered: Vec<Shard>) -> Vec<ShardId> {
         let mut behind = Vec::new();
-        for (at, (shard, found)) in self.shards.iter().zip(found).enumerate() {
+        for (index, (shard, recovered)) in self.shards.iter().zip(recovered).enumerate() {
             let mut applied = shard.applied.lock();
-            let mark: AppliedMark = found.applied.lock().mark.clone();
-            if let Some(damage) = found.damage() {
+            let mark: AppliedMark = recovered.applied.lock().mark.clone();
+            if let Some(damage) = recovered.damage() {
                 shard.set_damaged(damage);
             } else if applied.mark == mark && !shard.is_damaged() {
                 shard.set_behind(false);
@@ -97,8 +99,9 @@ impl StateStore {
             }
             shard.buffer.write().clear();
             applied.reset(mark);
-            behind.push(self.id_at(at));
+            behind.push(self.id_at(index));
         }
+
         names::damaged(self.damaged().len());
         tracing::info!(
             behind = behind.len(),

@@ -37,34 +37,34 @@ pub(super) struct Directories {
 }
 
 impl Directories {
-    pub(super) fn find(home: &Path) -> io::Result<Self> {
-        let is_alternate = home.join(MARKER).try_exists()?;
+    pub(super) fn find(state_dir: &Path) -> io::Result<Self> {
+        let is_alternate = state_dir.join(MARKER).try_exists()?;
         Ok(Self {
-            active: home.join(if is_alternate { ALTERNATE } else { PRIMARY }),
-            spare: home.join(if is_alternate { PRIMARY } else { ALTERNATE }),
+            active: state_dir.join(if is_alternate { ALTERNATE } else { PRIMARY }),
+            spare: state_dir.join(if is_alternate { PRIMARY } else { ALTERNATE }),
         })
     }
 }
 
 /// Deletes an unfinished copy or a replaced store.
-pub(super) fn remove_spare(home: &Path) -> io::Result<()> {
-    let spare = Directories::find(home)?.spare;
+pub(super) fn remove_spare(state_dir: &Path) -> io::Result<()> {
+    let spare = Directories::find(state_dir)?.spare;
     if spare.try_exists()? {
         // The switch must be durable before the old store disappears.
-        File::open(home)?.sync_all()?;
+        File::open(state_dir)?.sync_all()?;
         fs::remove_dir_all(spare)?;
     }
     Ok(())
 }
 
-fn remove_damaged(home: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(home)? {
+fn remove_damaged(state_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(state_dir)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with("damaged-") {
             fs::remove_dir_all(entry.path())?;
         }
     }
-    File::open(home)?.sync_all()
+    File::open(state_dir)?.sync_all()
 }
 
 impl From<io::Error> for RowError {
@@ -80,12 +80,12 @@ fn failure(detail: &str) -> RowError {
 impl StateStore {
     pub(super) fn rewrite_rows(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StateError> {
         let _rewriting = self.rewriting.lock();
-        let home = &self.options.dir;
-        remove_spare(home).map_err(to_state_error)?;
+        let state_dir = &self.options.dir;
+        remove_spare(state_dir).map_err(to_state_error)?;
         self.snapshots.remove_abandoned().map_err(to_state_error)?;
         // The buffers can hold deletions.
-        for (at, shard) in self.shards.iter().enumerate() {
-            self.flush_shard(self.id_at(at), &mut shard.applied.lock())?;
+        for (index, shard) in self.shards.iter().enumerate() {
+            self.flush_shard(self.id_at(index), &mut shard.applied.lock())?;
         }
 
         let rewrite = Rewrite {
@@ -98,10 +98,10 @@ impl StateStore {
             rows.track_changes(false);
         }
         drop(rows);
-        remove_spare(home).map_err(to_state_error)?;
+        remove_spare(state_dir).map_err(to_state_error)?;
 
         match outcome.map_err(StateError::Io)? {
-            Ok(()) => remove_damaged(home).map_err(to_state_error),
+            Ok(()) => remove_damaged(state_dir).map_err(to_state_error),
             Err(RowError::Full) => Err(StateError::Full),
             Err(RowError::Record(detail) | RowError::Store(detail)) => Err(StateError::Io(detail)),
         }
@@ -121,19 +121,19 @@ impl<'a> Rewrite<'a> {
         let mut copy = Rows::open(&dir, options.cache_bytes, &self.store.space)?;
         permissions::restrict_permissions(&dir)?;
         File::open(dir.join("conf"))?.sync_all()?;
-        let home = File::open(&options.dir)?;
-        home.sync_all()?;
+        let state_dir = File::open(&options.dir)?;
+        state_dir.sync_all()?;
 
         self.copy_all(&copy)?;
         self.verify(&copy)?;
 
-        let paused = self.pause_writes(&copy)?;
+        let locks = self.pause_writes(&copy)?;
         copy.sync_all()?;
         crash::point("state.rewrite.copied");
         self.switch(&mut copy)?;
-        home.sync_all()?;
+        state_dir.sync_all()?;
         crash::point("state.rewrite.switched");
-        drop(paused);
+        drop(locks);
         Ok(())
     }
 
@@ -219,13 +219,13 @@ impl<'a> Rewrite<'a> {
 
     /// Runs the startup check on the copy, and compares its digests with those of the source.
     fn verify(&self, copy: &Rows) -> Result<(), RowError> {
-        let paused = self.pause_writes(copy)?;
-        let digests: Vec<_> = paused.iter().map(|applied| applied.mark.digest).collect();
-        drop(paused);
+        let locks = self.pause_writes(copy)?;
+        let digests: Vec<_> = locks.iter().map(|applied| applied.mark.digest).collect();
+        drop(locks);
 
-        for (at, digest) in digests.into_iter().enumerate() {
+        for (index, digest) in digests.into_iter().enumerate() {
             self.ensure_can_write(0)?;
-            if check(copy, self.store.id_at(at))?.digest != digest {
+            if check(copy, self.store.id_at(index))?.digest != digest {
                 return Err(failure("the digest of the copy does not match"));
             }
         }

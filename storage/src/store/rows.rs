@@ -193,19 +193,20 @@ impl Rows {
         if self.is_stalled() {
             return Err(RowError::Full);
         }
+
         let outcome = call(self.db()?);
         self.record_change(row_key);
         match outcome {
-            Ok(_before) => Ok(()),
+            Ok(_previous) => Ok(()),
             Err(error) => {
-                let fault = RowError::from(error);
-                if fault == RowError::Full && !self.is_stalled() {
+                let row_error = RowError::from(error);
+                if row_error == RowError::Full && !self.is_stalled() {
                     self.space
                         .record_rejected_write(&"not enough disk space for a large page");
                     self.is_stuck.store(true, Ordering::Relaxed);
                     self.force_global_error();
                 }
-                Err(fault)
+                Err(row_error)
             },
         }
     }
@@ -217,9 +218,10 @@ impl Rows {
         let (Some(db), config) = (self.db.clone(), self.config.clone()) else {
             return;
         };
+
         let space = Arc::clone(&self.space);
-        let provoking = thread::Builder::new().name("state-stuck".to_owned());
-        let started = provoking.spawn(move || {
+        let builder = thread::Builder::new().name("state-stuck".to_owned());
+        let spawned = builder.spawn(move || {
             let Ok(tree) = db.open_tree(FILLER) else {
                 return;
             };
@@ -233,17 +235,18 @@ impl Rows {
                 drop(tree.insert(number.to_be_bytes(), filler.as_slice()));
             }
         });
-        if let Err(error) = started {
+
+        if let Err(error) = spawned {
             tracing::warn!(%error, "cannot start a recovery thread: the state store may take longer to resume");
         }
     }
 
     pub(super) fn get(&self, row_key: &[u8]) -> Result<Option<Vec<u8>>, RowError> {
-        let Some(sealed) = self.db()?.get(row_key)? else {
+        let Some(stored) = self.db()?.get(row_key)? else {
             return Ok(None);
         };
-        self.charge_cache(row_key, sealed.len())?;
-        Ok(Some(verify_row(row_key, &sealed)?.to_vec()))
+        self.charge_cache(row_key, stored.len())?;
+        Ok(Some(verify_row(row_key, &stored)?.to_vec()))
     }
 
     /// Makes sled evict pages in proportion to the bytes read or written.
@@ -285,9 +288,9 @@ impl Rows {
     ) -> Result<Vec<Row>, RowError> {
         let mut rows = Vec::new();
         for row in self.range(prefix, after)?.take(limit) {
-            let (key, sealed) = row?;
-            self.charge_cache(&key, sealed.len())?;
-            let value = verify_row(&key, &sealed)?.to_vec();
+            let (key, stored) = row?;
+            self.charge_cache(&key, stored.len())?;
+            let value = verify_row(&key, &stored)?.to_vec();
             rows.push((key.to_vec(), value));
         }
         Ok(rows)
@@ -347,15 +350,16 @@ impl Rows {
     /// Flushes on a separate thread that can be abandoned, because a flush can hang after a
     /// rejected write.
     fn flush(&self) -> Result<(), RowError> {
-        let (tell, told) = mpsc::sync_channel(1);
+        let (sender, receiver) = mpsc::sync_channel(1);
         let db = self.db()?.clone();
-        let flushing = thread::Builder::new().name("state-flush".to_owned());
-        flushing
-            .spawn(move || drop(tell.send(flush(&db))))
+        let builder = thread::Builder::new().name("state-flush".to_owned());
+        builder
+            .spawn(move || drop(sender.send(flush(&db))))
             .map_err(|error| RowError::Store(format!("a thread to flush: {error}")))?;
+
         loop {
-            match told.recv_timeout(STALL_CHECK_INTERVAL) {
-                Ok(flushed) => return flushed.map(drop).map_err(RowError::from),
+            match receiver.recv_timeout(STALL_CHECK_INTERVAL) {
+                Ok(result) => return result.map(drop).map_err(RowError::from),
                 Err(RecvTimeoutError::Timeout) if self.is_stalled() => return Err(RowError::Full),
                 Err(RecvTimeoutError::Timeout) => {},
                 Err(RecvTimeoutError::Disconnected) => {
@@ -376,22 +380,24 @@ impl Drop for Rows {
     fn drop(&mut self) {
         let is_stalled = self.is_stalled();
         let Some(db) = self.db.take() else { return };
-        let (tell, told) = mpsc::sync_channel::<()>(1);
-        let closing = thread::Builder::new().name("state-close".to_owned());
-        let closing = closing.spawn(move || {
+
+        let (sender, receiver) = mpsc::sync_channel::<()>(1);
+        let closer = thread::Builder::new().name("state-close".to_owned());
+        let closer = closer.spawn(move || {
             if is_stalled {
                 // Wakes the threads blocked on the rejected write, which keep the store open.
                 drop(flush(&db));
             }
             drop(db);
-            drop(tell);
+            drop(sender);
         });
-        let within = if is_stalled {
+
+        let timeout = if is_stalled {
             STALLED_CLOSE_TIMEOUT
         } else {
             CLOSE_TIMEOUT
         };
-        if closing.is_err() || told.recv_timeout(within) == Err(RecvTimeoutError::Timeout) {
+        if closer.is_err() || receiver.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout) {
             tracing::warn!(
                 "cannot close the state store: unwritten changes will be replayed from the Raft log"
             );
@@ -404,8 +410,8 @@ fn flush(db: &sled::Db) -> sled::Result<usize> {
     db.flush()
 }
 
-fn verify_row<'a>(row_key: &[u8], sealed: &'a [u8]) -> Result<&'a [u8], RowError> {
-    codec::verify_checksum(row_key, sealed).map_err(|error| {
+fn verify_row<'a>(row_key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], RowError> {
+    codec::verify_checksum(row_key, stored).map_err(|error| {
         let (table, key) = split(row_key);
         let key = String::from_utf8_lossy(key).escape_debug().to_string();
         RowError::Record(format!("row {key} of table {table}: {error}"))

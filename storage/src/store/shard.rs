@@ -42,10 +42,15 @@ pub(super) struct ScrubPass {
 
 impl Applied {
     /// Updates the digests for a changed row.
-    pub(super) fn replaced(&mut self, row_key: &[u8], before: Option<u128>, after: Option<u128>) {
+    pub(super) fn replaced(
+        &mut self,
+        row_key: &[u8],
+        old_hash: Option<u128>,
+        new_hash: Option<u128>,
+    ) {
         let change = |sum: Digest| {
-            let sum = before.map_or(sum, |row| sum.minus(row));
-            after.map_or(sum, |row| sum.plus(row))
+            let sum = old_hash.map_or(sum, |row| sum.minus(row));
+            new_hash.map_or(sum, |row| sum.plus(row))
         };
         self.mark.digest = change(self.mark.digest);
         if let Some(pass) = self

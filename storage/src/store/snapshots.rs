@@ -36,8 +36,8 @@ impl Snapshots {
         permissions::dir(&dir)?;
         for file in fs::read_dir(&dir)? {
             let path = file?.path();
-            let kind = path.extension().unwrap_or_default();
-            if kind == "tmp" || kind == incoming::EXTENSION {
+            let extension = path.extension().unwrap_or_default();
+            if extension == "tmp" || extension == incoming::EXTENSION {
                 // Left by a crash before the rename, so it was never acknowledged.
                 fs::remove_file(path)?;
             }
@@ -94,6 +94,7 @@ impl Snapshots {
         out.flush().map_err(to_state_error)?;
         crash::point("snapshot.written");
         out.get_ref().sync_all().map_err(to_state_error)?;
+
         let path = self.path(shard);
         crash::point("snapshot.synced");
         fs::rename(temporary, &path).map_err(to_state_error)?;
@@ -111,6 +112,7 @@ impl Snapshots {
             shard,
             detail: "the snapshot belongs to another store".to_owned(),
         })?;
+
         let path = self.path(shard);
         if from != path {
             crash::point("snapshot.received");
