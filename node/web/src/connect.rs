@@ -37,12 +37,12 @@ impl tower::Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let connect = async move {
             let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-            let usual = if uri.scheme_str() == Some("https") {
+            let default_port = if uri.scheme_str() == Some("https") {
                 443
             } else {
                 80
             };
-            let addresses = lookup_host((host, uri.port_u16().unwrap_or(usual))).await?;
+            let addresses = lookup_host((host, uri.port_u16().unwrap_or(default_port))).await?;
             let stream = race(addresses.collect()).await?;
             stream.set_nodelay(true)?;
             Ok(TokioIo::new(stream))
@@ -52,7 +52,8 @@ impl tower::Service<Uri> for Connector {
 }
 
 async fn race(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    let (mut addresses, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
+    let mut addresses = addresses.into_iter();
+    let mut attempts = FuturesUnordered::new();
     let mut failure = io::Error::other("the host has no address");
     loop {
         attempts.extend(addresses.next().map(TcpStream::connect));

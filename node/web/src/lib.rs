@@ -122,42 +122,45 @@ where
     pub async fn fetch(
         &self,
         request: Request<B>,
-        bounds: ResponseLimits,
+        limits: ResponseLimits,
     ) -> Result<(StatusCode, Bytes), String> {
-        let answer = self.call(request, bounds).await;
-        let answer = answer.map_err(|unanswered| unanswered.detail)?;
-        if answer.is_cut {
+        let response = self.call(request, limits).await;
+        let response = response.map_err(|error| error.detail)?;
+        if response.is_cut {
             return Err("length limit exceeded".to_owned());
         }
-        Ok((answer.status, answer.body))
+        Ok((response.status, response.body))
     }
 
     /// Sends a request and truncates an oversized body, for callers that mainly need the status.
     pub async fn call(
         &self,
         request: Request<B>,
-        bounds: ResponseLimits,
+        limits: ResponseLimits,
     ) -> Result<WebResponse, WebError> {
-        let unanswered = |detail: String, was_sent| WebError { detail, was_sent };
-        outbound::check().map_err(|why| unanswered(why, false))?;
+        let web_error = |detail: String, was_sent| WebError { detail, was_sent };
+        outbound::check().map_err(|reason| web_error(reason, false))?;
         if !self.allows_http && !is_private(request.uri()) {
             let detail = "the URL must use https://, because others could read the traffic";
-            return Err(unanswered(detail.to_owned(), false));
+            return Err(web_error(detail.to_owned(), false));
         }
-        let answer = async {
+
+        let exchange = async {
             let response = self.client.request(request).await;
             let response =
-                response.map_err(|error| unanswered(root_cause(&error), !error.is_connect()))?;
+                response.map_err(|error| web_error(root_cause(&error), !error.is_connect()))?;
+
             let (parts, mut frames) = response.into_parts();
             let mut body = Vec::new();
-            while body.len() <= bounds.bytes
+            while body.len() <= limits.bytes
                 && let Some(frame) = frames.frame().await
             {
-                let frame = frame.map_err(|error| unanswered(root_cause(&error), true))?;
+                let frame = frame.map_err(|error| web_error(root_cause(&error), true))?;
                 body.extend_from_slice(&frame.into_data().unwrap_or_default());
             }
-            let is_cut = body.len() > bounds.bytes;
-            body.truncate(bounds.bytes);
+            let is_truncated = body.len() > limits.bytes;
+            body.truncate(limits.bytes);
+
             let seconds = parts.headers.get(RETRY_AFTER);
             let seconds = seconds.and_then(|value| value.to_str().ok()?.trim().parse().ok());
             let etag = parts.headers.get(ETAG).and_then(|tag| tag.to_str().ok());
@@ -166,11 +169,12 @@ where
                 retry_after: seconds.map(Duration::from_secs),
                 etag: etag.map(str::to_owned),
                 body: body.into(),
-                is_cut,
+                is_cut: is_truncated,
             })
         };
-        let answer = timeout(bounds.time, answer).await;
-        answer.unwrap_or_else(|_elapsed| Err(unanswered("no answer in time".to_owned(), true)))
+
+        let exchange = timeout(limits.time, exchange).await;
+        exchange.unwrap_or_else(|_elapsed| Err(web_error("no answer in time".to_owned(), true)))
     }
 }
 
@@ -178,10 +182,10 @@ where
 pub fn is_private(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default();
     let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
-    let is_here = host == "localhost" || address.is_ok_and(|ip| ip.is_loopback());
+    let is_loopback = host == "localhost" || address.is_ok_and(|ip| ip.is_loopback());
     match uri.scheme_str() {
         Some("https") => !host.is_empty(),
-        Some("http") => is_here,
+        Some("http") => is_loopback,
         Some(_) | None => false,
     }
 }

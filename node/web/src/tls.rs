@@ -45,16 +45,19 @@ pub fn client_config(
     let Some((chain, key)) = identity else {
         return Ok(builder.with_no_client_auth());
     };
-    let wrong = |detail| TlsError {
+
+    let key_error = |detail| TlsError {
         member: "key",
         detail,
     };
     let chain = certificates("certificate", chain)?;
     let key = PrivateKeyDer::from_pem_slice(key.trim_start_matches('\u{feff}').as_bytes())
-        .map_err(|_quotes| wrong("must be the PEM text of a private key without a passphrase"))?;
-    builder
-        .with_client_auth_cert(chain, key)
-        .map_err(|_why| wrong("is not the key of `certificate`, or its type is not supported"))
+        .map_err(|_contains_key| {
+            key_error("must be the PEM text of a private key without a passphrase")
+        })?;
+    builder.with_client_auth_cert(chain, key).map_err(|_error| {
+        key_error("is not the key of `certificate`, or its type is not supported")
+    })
 }
 
 pub(crate) fn builder(
@@ -85,15 +88,16 @@ struct PinnedVerifier {
 
 impl PinnedVerifier {
     fn from_pem(pem: &str) -> Result<Arc<Self>, TlsError> {
-        let (certificates, mut roots) = (certificates("ca", pem)?, RootCertStore::empty());
+        let certificates = certificates("ca", pem)?;
+        let mut roots = RootCertStore::empty();
         for certificate in &certificates {
             roots
                 .add(certificate.clone())
-                .map_err(|_why| unreadable("ca"))?;
+                .map_err(|_error| unreadable("ca"))?;
         }
         let webpki =
             WebPkiServerVerifier::builder_with_provider(roots.into(), umbel_pki::provider());
-        let webpki = webpki.build().map_err(|_why| unreadable("ca"))?;
+        let webpki = webpki.build().map_err(|_error| unreadable("ca"))?;
         Ok(Arc::new(Self {
             certificates,
             webpki,
@@ -110,14 +114,15 @@ impl ServerCertVerifier for PinnedVerifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.certificates.iter().any(|named| named == leaf) {
+        if !self.certificates.iter().any(|pinned| pinned == leaf) {
             return self
                 .webpki
                 .verify_server_cert(leaf, intermediates, name, ocsp, now);
         }
+
         verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-        let period =
-            ValidityPeriod::from_certificate(leaf).map_err(|_why| CertificateError::BadEncoding)?;
+        let period = ValidityPeriod::from_certificate(leaf)
+            .map_err(|_error| CertificateError::BadEncoding)?;
         match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
             now if now < period.not_before => Err(CertificateError::NotValidYet.into()),
             now if now > period.not_after => Err(CertificateError::Expired.into()),
@@ -148,15 +153,15 @@ impl ServerCertVerifier for PinnedVerifier {
     }
 }
 
-fn certificates(member: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let all = all.ok().filter(|all| !all.is_empty());
-    all.ok_or_else(|| unreadable(member))
+fn certificates(field: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let parsed = parsed.ok().filter(|parsed| !parsed.is_empty());
+    parsed.ok_or_else(|| unreadable(field))
 }
 
-const fn unreadable(member: &'static str) -> TlsError {
+const fn unreadable(field: &'static str) -> TlsError {
     TlsError {
-        member,
+        member: field,
         detail: "is not a PEM certificate; in YAML, write it after `|` to keep its line breaks",
     }
 }

@@ -25,7 +25,7 @@ impl SigningKey {
     /// Parses `whsec_` followed by the key in Base64. Any other text is used as the raw key.
     pub fn parse(secret: &str) -> Result<Self, KeyError> {
         let bytes = match secret.strip_prefix(PREFIX) {
-            Some(digits) => BASE64.decode(digits.trim()).ok(),
+            Some(encoded) => BASE64.decode(encoded.trim()).ok(),
             None => Some(secret.as_bytes().to_vec()),
         };
         let bytes = bytes.filter(|bytes| !bytes.is_empty()).ok_or(KeyError)?;
@@ -35,10 +35,10 @@ impl SigningKey {
     /// Returns the three signature headers. `id` is stable across retries, and `unix_seconds` is
     /// the time of this attempt.
     pub fn headers(&self, id: &str, unix_seconds: u64, body: &[u8]) -> [(&'static str, String); 3] {
-        let mut signed = hmac::Context::with_key(&self.0);
-        signed.update(format!("{id}.{unix_seconds}.").as_bytes());
-        signed.update(body);
-        let signature = format!("v1,{}", BASE64.encode(signed.sign()));
+        let mut context = hmac::Context::with_key(&self.0);
+        context.update(format!("{id}.{unix_seconds}.").as_bytes());
+        context.update(body);
+        let signature = format!("v1,{}", BASE64.encode(context.sign()));
         [
             ("webhook-id", id.to_owned()),
             ("webhook-timestamp", unix_seconds.to_string()),
