@@ -47,18 +47,21 @@ pub(crate) fn resource_of(record: &Record) -> Option<&str> {
     let Body::Message(message) = &record.body else {
         return None;
     };
-    let mut properties = message.properties.iter().flat_map(|all| &all.user);
+    let mut properties = message
+        .properties
+        .iter()
+        .flat_map(|properties| &properties.user);
     let (_, resource) = properties.find(|(name, _)| name == RESOURCE_PROPERTY)?;
     Some(resource.as_str())
 }
 
 fn select_resource<'a>(
     target: &'a AwsTarget,
-    of_action: Option<&'a str>,
+    action_resource: Option<&'a str>,
 ) -> Result<&'a str, String> {
-    match (target.resource.as_deref(), of_action) {
-        (Some(only), Some(other)) if only != other => {
-            Err(format!("the sink calls only `{only}`, not `{other}`"))
+    match (target.resource.as_deref(), action_resource) {
+        (Some(allowed), Some(other)) if allowed != other => {
+            Err(format!("the sink calls only `{allowed}`, not `{other}`"))
         },
         (Some(resource), _) | (None, Some(resource)) => Ok(resource),
         (None, None) => Err("set `resource` in the sink or in the rule's action".to_owned()),

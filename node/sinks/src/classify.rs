@@ -42,12 +42,12 @@ impl ErrorClass {
     }
 
     pub(crate) fn from_kafka(code: Kafka) -> Self {
-        let of_records = [
+        let record_errors = [
             Kafka::MessageSizeTooLarge,
             Kafka::MessageBatchTooLarge,
             Kafka::InvalidRecord,
         ];
-        if of_records.contains(&code) {
+        if record_errors.contains(&code) {
             Self::DeadLetter
         } else {
             Self::RetryLater

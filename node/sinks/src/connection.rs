@@ -74,14 +74,17 @@ impl InFlightRecord {
     }
 
     /// Counts a failure that this record may have caused.
-    pub(crate) fn record_failure(&mut self, why: &str, attempts: u32) {
+    pub(crate) fn record_failure(&mut self, error: &str, attempts: u32) {
         self.failures = self.failures.saturating_add(1);
-        let first_failed_at = self.suspicion.as_ref().map(|known| known.first_failed_at);
+        let first_failed_at = self
+            .suspicion
+            .as_ref()
+            .map(|history| history.first_failed_at);
         self.suspicion = Some(FailureHistory {
             first_failed_at: first_failed_at.unwrap_or_else(Instant::now),
             last_sent_at: self.sent_at,
             exhausted: (self.failures >= attempts)
-                .then(|| format!("{why} (tried {} times)", self.failures)),
+                .then(|| format!("{error} (tried {} times)", self.failures)),
         });
     }
 
@@ -89,15 +92,15 @@ impl InFlightRecord {
     pub(crate) fn is_exhausted(&self) -> bool {
         self.suspicion
             .as_ref()
-            .is_some_and(|known| known.exhausted.is_some())
+            .is_some_and(|history| history.exhausted.is_some())
     }
 
     /// Makes the record a dead letter if it failed before and after the destination accepted a record sent at `accepted_at`.
     pub(crate) fn dead_letter_if_at_fault(&mut self, accepted_at: Instant) {
-        if let (None, Some(known)) = (&self.outcome, &self.suspicion)
-            && (known.first_failed_at..=known.last_sent_at).contains(&accepted_at)
+        if let (None, Some(history)) = (&self.outcome, &self.suspicion)
+            && (history.first_failed_at..=history.last_sent_at).contains(&accepted_at)
         {
-            self.outcome = known.exhausted.clone().map(Outcome::Refused);
+            self.outcome = history.exhausted.clone().map(Outcome::Refused);
         }
     }
 }
@@ -147,7 +150,8 @@ pub(crate) async fn connect(
     queue: &Arc<Queue>,
 ) -> Result<Box<dyn Connection>, String> {
     let DecryptedSink { sink, cluster } = queue.host.open(name.clone()).await?;
-    let (host, tls) = (Arc::clone(&queue.host), sink.tls.as_ref());
+    let host = Arc::clone(&queue.host);
+    let tls = sink.tls.as_ref();
     Ok(match sink.target {
         Target::Kafka(target) => Box::new(kafka::Producer::connect(target, tls).await?),
         Target::Postgres(target) => {
@@ -178,6 +182,7 @@ pub(crate) async fn test(
 ) -> Result<String, String> {
     let DecryptedSink { sink, cluster } = definition.await?;
     let tls = sink.tls.as_ref();
+
     match sink.target {
         Target::Kafka(target) => kafka::Producer::test(target, tls).await,
         Target::Postgres(target) => {
@@ -207,21 +212,21 @@ pub(crate) async fn tls_config(tls: Option<&Tls>) -> Result<Option<ClientConfig>
     let Some(Tls { ca, identity }) = tls.cloned() else {
         return Ok(None);
     };
-    let made = spawn_blocking(move || {
+    let config = spawn_blocking(move || {
         let identity = identity.as_ref();
         client_config(
             ca.as_deref(),
             identity.map(|(chain, key)| (chain.as_str(), key.expose())),
         )
     });
-    let made = made.await.map_err(|panic| panic.to_string())?;
-    made.map(Some).map_err(|error| error.to_string())
+    let config = config.await.map_err(|panic| panic.to_string())?;
+    config.map(Some).map_err(|error| error.to_string())
 }
 
 /// Validates what the catalog's rules cannot: certificates, plaintext secrets and build features.
 pub fn check(sink: &Sink) -> Result<(), InvalidField> {
-    let fault = |member: &str, detail: String| InvalidField {
-        pointer: format!("/spec/{member}"),
+    let invalid = |field: &str, detail: String| InvalidField {
+        pointer: format!("/spec/{field}"),
         detail,
     };
     if let Some(Tls { ca, identity }) = &sink.tls {
@@ -231,21 +236,22 @@ pub fn check(sink: &Sink) -> Result<(), InvalidField> {
         let identity = identity.map(|(chain, key)| (chain.as_str(), key.expose()));
         if ca.is_some() || identity.is_some() {
             let config = client_config(ca.as_deref(), identity);
-            config.map_err(|error| fault(error.member, error.detail.to_owned()))?;
+            config.map_err(|error| invalid(error.member, error.detail.to_owned()))?;
         }
     }
+
     match &sink.target {
         Target::Kafka(target) => kafka::check(target, sink.tls.as_ref())
-            .map_err(|(member, detail)| fault(member, detail)),
+            .map_err(|(field, detail)| invalid(field, detail)),
         Target::Webhook(target) => {
             let url = target.url.parse::<hyper::Uri>();
-            url.map_err(|error| fault("url", error.to_string()))?;
+            url.map_err(|error| invalid("url", error.to_string()))?;
             let secret = target
                 .secret
                 .as_ref()
                 .map(|secret| SigningKey::parse(secret.expose()));
             let secret = secret.transpose().map(drop);
-            secret.map_err(|error| fault("secret", error.to_string()))
+            secret.map_err(|error| invalid("secret", error.to_string()))
         },
         Target::Postgres(_) | Target::Mqtt(_) => Ok(()),
     }

@@ -69,12 +69,12 @@ struct Batch {
 }
 
 impl Delivery {
-    pub(crate) const fn new(name: Name, queue: Arc<Queue>, run: u64) -> Self {
+    pub(crate) const fn new(name: Name, queue: Arc<Queue>, run_id: u64) -> Self {
         Self {
             name,
             queue,
             spool: SpoolId::Waiting,
-            run,
+            run: run_id,
             batch: None,
             failures: 0,
             refusals: 0,
@@ -88,7 +88,10 @@ impl Delivery {
         let Target::Mqtt(target) = target else {
             return Box::pin(self.deliver_all()).await;
         };
-        let (name, queue, seed) = (self.name.clone(), Arc::clone(&self.queue), self.run);
+
+        let name = self.name.clone();
+        let queue = Arc::clone(&self.queue);
+        let seed = self.run;
         let inbound = async {
             if !target.inbound.is_empty() {
                 Box::pin(bridge::receive(&name, &queue, seed)).await;
@@ -163,8 +166,8 @@ impl Delivery {
                     if let Err(failure) = Box::pin(self.probe()).await {
                         tracing::debug!(sink = %self.name, why = failure.detail, "a probe failed");
                     }
-                    let draw = mix(self.run, self.failures.into());
-                    let pause = BACKOFF.delay(self.failures, draw);
+                    let jitter = mix(self.run, self.failures.into());
+                    let pause = BACKOFF.delay(self.failures, jitter);
                     self.failures = self.failures.saturating_add(1);
                     pause.max(failure.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX))
                 },
@@ -195,6 +198,7 @@ impl Delivery {
                 }
                 continue;
             }
+
             self.report_state();
             if self.spool != SpoolId::Waiting {
                 self.queue.remove_if_empty(self.spool).await?;
@@ -219,10 +223,11 @@ impl Delivery {
     /// Reads the next batch, if any.
     async fn read(&self, records_max: usize, bytes_max: u64) -> Result<Option<Batch>, String> {
         let oldest = self.queue.read(self.spool, records_max, bytes_max).await?;
-        let all = oldest.records.len();
+        let count = oldest.records.len();
         // A probe reads the current batch again.
-        let known = self.batch.as_ref().map_or(0, |batch| batch.next);
-        let next = oldest.first + all as u64;
+        let first_unread = self.batch.as_ref().map_or(0, |batch| batch.next);
+        let next = oldest.first + count as u64;
+
         let item = |(number, bytes): (u64, bytes::Bytes)| {
             Some(InFlightRecord {
                 number,
@@ -237,16 +242,17 @@ impl Delivery {
         };
         let items: Vec<_> = (oldest.first..)
             .zip(oldest.records)
-            .filter(|(number, _)| *number >= known)
+            .filter(|(number, _)| *number >= first_unread)
             .filter_map(item)
             .collect();
+
         let stats = &self.queue.stats;
-        let new = next.saturating_sub(known.max(oldest.first));
-        stats.lost(LossReason::Damaged, new - items.len() as u64);
+        let new_count = next.saturating_sub(first_unread.max(oldest.first));
+        stats.lost(LossReason::Damaged, new_count - items.len() as u64);
         if self.batch.is_none() && self.queue.deferred_ids.borrow().is_empty() {
             stats.set_oldest(items.first().map(|first| first.record.received_at()));
         }
-        Ok((new > 0).then_some(Batch {
+        Ok((new_count > 0).then_some(Batch {
             next,
             items,
             dead: Vec::new(),
@@ -257,12 +263,13 @@ impl Delivery {
     /// Adds later records to a blocked batch.
     async fn read_ahead(&mut self, batch_max: usize) -> Result<(), String> {
         let records_max = batch_max * usize::from(LOOKAHEAD);
-        let more = self
+        let next_batch = self
             .read(records_max, BATCH_BYTES * u64::from(LOOKAHEAD))
             .await?;
-        if let (Some(batch), Some(more)) = (&mut self.batch, more) {
-            batch.items.extend(more.items);
-            (batch.end, batch.next) = (more.end, more.next);
+        if let (Some(batch), Some(next_batch)) = (&mut self.batch, next_batch) {
+            batch.items.extend(next_batch.items);
+            batch.end = next_batch.end;
+            batch.next = next_batch.next;
         }
         Ok(())
     }
@@ -279,19 +286,22 @@ impl Delivery {
                 .await?;
         }
         prepare(&mut batch.items, self.run, &self.queue);
-        let sent = connection.send(&mut batch.items).await;
+        let result = connection.send(&mut batch.items).await;
         self.apply_outcomes().await?;
 
-        let may_defer = is_main && sent.is_err() && connection.has_independent_destinations();
+        let may_defer = is_main && result.is_err() && connection.has_independent_destinations();
         let Some(batch) = self.batch.as_mut().filter(|_| may_defer) else {
-            return sent;
+            return result;
         };
-        let delay = sent.as_ref().err().and_then(|failure| failure.retry_after);
+        let delay = result
+            .as_ref()
+            .err()
+            .and_then(|failure| failure.retry_after);
         *self.queue.deferred_until.lock() =
             delay.map(|delay| Instant::now() + delay.min(RETRY_AFTER_MAX));
         self.queue.defer(&mut batch.items, Defer::All).await?;
         self.apply_outcomes().await?;
-        if self.batch.is_some() { sent } else { Ok(()) }
+        if self.batch.is_some() { result } else { Ok(()) }
     }
 
     /// Sends a later record while one has used up its attempts. Its result distinguishes a bad record from an outage.
@@ -300,23 +310,27 @@ impl Delivery {
         if !self.batch.as_ref().is_some_and(is_blocked) {
             return Ok(());
         }
+
         let mut connection = Box::pin(connect(&self.name, &self.queue)).await?;
         self.read_ahead(connection.batch_max()).await?;
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
+
         let suspect = batch.items.iter().position(InFlightRecord::is_exhausted);
-        let others = (0..batch.items.len()).filter(|at| Some(*at) != suspect);
-        let Some(at) = others.cycle().nth(self.probes % batch.items.len().max(1)) else {
+        let others = (0..batch.items.len()).filter(|index| Some(*index) != suspect);
+        let Some(index) = others.cycle().nth(self.probes % batch.items.len().max(1)) else {
             return Ok(());
         };
         self.probes += 1;
-        let (earlier, rest) = batch.items.split_at_mut(at);
+
+        let (earlier, rest) = batch.items.split_at_mut(index);
         let Some(probe) = rest.first_mut() else {
             return Ok(());
         };
         prepare(std::slice::from_mut(probe), self.run, &self.queue);
-        let sent = connection.send(std::slice::from_mut(probe)).await;
+        let result = connection.send(std::slice::from_mut(probe)).await;
+
         if probe.outcome == Some(Outcome::Delivered) {
             let key = probe.ordering_key();
             for item in earlier.iter_mut().filter(|item| item.ordering_key() == key) {
@@ -326,11 +340,14 @@ impl Delivery {
             self.accepted_at = Some(probe.sent_at);
             // It is sent again after the records that it overtook, unless they all become dead letters.
             if probe.is_ahead {
-                (probe.outcome, probe.suspicion, probe.failures) = (None, None, 0);
+                probe.outcome = None;
+                probe.suspicion = None;
+                probe.failures = 0;
             }
         }
+
         self.apply_outcomes().await?;
-        sent
+        result
     }
 
     /// Counts and removes the records that have an outcome, and commits the batch when none is left.
@@ -338,12 +355,15 @@ impl Delivery {
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
-        let (now, stats) = (self.queue.host.now(), &self.queue.stats);
+
+        let now = self.queue.host.now();
+        let stats = &self.queue.stats;
         let accepted = batch
             .items
             .iter()
             .filter(|item| item.outcome == Some(Outcome::Delivered));
-        let (before, latest) = (self.accepted_at, accepted.map(|item| item.sent_at).max());
+        let before = self.accepted_at;
+        let latest = accepted.map(|item| item.sent_at).max();
         self.accepted_at = before.max(latest);
         for accepted_at in [before, latest].into_iter().flatten() {
             batch
@@ -352,32 +372,39 @@ impl Delivery {
                 .for_each(|item| item.dead_letter_if_at_fault(accepted_at));
         }
         resolve_probes(&mut batch.items);
-        let (mut delivered, mut skipped) = (0, 0);
+
+        let mut delivered = 0;
+        let mut skipped = 0;
         for item in batch.items.extract_if(.., |item| item.outcome.is_some()) {
             match item.outcome {
                 Some(Outcome::Delivered) => delivered += 1,
-                Some(Outcome::Refused(why)) => {
+                Some(Outcome::Refused(reason)) => {
                     self.refusals = self.refusals.saturating_add(1);
                     // The text after the colon may quote the record, and permission to view a sink
                     // does not imply permission to view devices.
-                    let cause = why.split(": ").next().unwrap_or_default();
+                    let cause = reason.split(": ").next().unwrap_or_default();
                     stats.record_error(&format!("a record became a dead letter: {cause}"));
                     batch.dead.push(StoredDeadLetter {
                         at: now,
-                        reason: one_line(&why),
+                        reason: one_line(&reason),
                         record: item.bytes,
                     });
                 },
                 Some(Outcome::Skipped) | None => skipped += 1,
             }
         }
+
         stats.delivered(delivered);
         stats.skipped(skipped);
         if delivered > 0 {
-            (self.failures, self.refusals, self.probes) = (0, 0, 0);
+            self.failures = 0;
+            self.refusals = 0;
+            self.probes = 0;
         }
-        if let Some(done) = self.batch.take_if(|batch| batch.items.is_empty()) {
-            self.queue.commit(self.spool, done.end, done.dead).await?;
+        if let Some(finished_batch) = self.batch.take_if(|batch| batch.items.is_empty()) {
+            self.queue
+                .commit(self.spool, finished_batch.end, finished_batch.dead)
+                .await?;
         }
         Ok(())
     }
@@ -387,13 +414,13 @@ impl Delivery {
 /// record is delivered, the probe is resent after it.
 fn resolve_probes(items: &mut [InFlightRecord]) {
     let probes = items.iter().enumerate().filter(|(_, item)| item.is_ahead);
-    for at in probes.map(|(at, _)| at).collect::<Vec<_>>() {
-        let (earlier, [probe, ..]) = items.split_at_mut(at) else {
+    for index in probes.map(|(index, _)| index).collect::<Vec<_>>() {
+        let (earlier, [probe, ..]) = items.split_at_mut(index) else {
             continue;
         };
         let key = probe.ordering_key();
-        let same = earlier.iter().filter(|item| item.ordering_key() == key);
-        let mut outcomes = same.map(|item| item.outcome.as_ref());
+        let same_key = earlier.iter().filter(|item| item.ordering_key() == key);
+        let mut outcomes = same_key.map(|item| item.outcome.as_ref());
         if outcomes
             .clone()
             .any(|outcome| outcome == Some(&Outcome::Delivered))
@@ -405,7 +432,7 @@ fn resolve_probes(items: &mut [InFlightRecord]) {
     }
 }
 
-fn prepare(items: &mut [InFlightRecord], run: u64, queue: &Queue) {
+fn prepare(items: &mut [InFlightRecord], run_id: u64, queue: &Queue) {
     let now = queue.host.now();
     let sent_at = Instant::now();
     for item in items {
@@ -413,7 +440,7 @@ fn prepare(items: &mut [InFlightRecord], run: u64, queue: &Queue) {
         let is_inherited = if record.id.is_logged() {
             record.received_at() < queue.started_at
         } else {
-            record.id.run != run
+            record.id.run != run_id
         };
         record.is_late |= is_inherited || now.since(record.received_at()) > LATE_AFTER;
         item.sent_at = sent_at;

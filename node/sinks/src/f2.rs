@@ -29,6 +29,7 @@ impl<'a> Topic<'a> {
         let [kind, controller, mode, connector, component] = *levels else {
             return None;
         };
+
         let number = connector
             .strip_prefix('j')
             .unwrap_or(connector)
@@ -38,8 +39,10 @@ impl<'a> Topic<'a> {
             kind,
             controller: mac.map_or_else(|| controller.replace(':', ""), |mac| format!("f2-{mac}")),
             mode,
-            connector: number
-                .map_or_else(|_word| connector.to_owned(), |number| format!("J{number}")),
+            connector: number.map_or_else(
+                |_not_a_number| connector.to_owned(),
+                |number| format!("J{number}"),
+            ),
             component,
         })
     }
@@ -49,6 +52,7 @@ impl<'a> Topic<'a> {
 pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
     let topic = Topic::parse(&message.topic)?;
     let payload = str::from_utf8(&message.payload).ok()?;
+
     let mut out = JsonObjectWriter::new();
     out.text("timestamp", &timestamp(message.received_at))
         .text("topic", &message.topic)
@@ -71,7 +75,7 @@ pub(crate) fn raw(message: &Message) -> Option<(String, String)> {
 pub(crate) fn processed(
     report: &Report,
     topic: &str,
-    own: Option<&RowIds>,
+    row_ids: Option<&RowIds>,
     ids: &NumericIds,
 ) -> Vec<(String, String)> {
     let levels = Topic::parse(topic);
@@ -84,8 +88,11 @@ pub(crate) fn processed(
             .value("datapointid", datapoint)
             .number("value", value);
         if let Some(levels) = &levels {
-            let listed = || ids.devices.get(&levels.controller).copied();
-            if let Some(controller) = own.map(|own| own.controller).or_else(listed) {
+            let configured_id = || ids.devices.get(&levels.controller).copied();
+            if let Some(controller) = row_ids
+                .map(|row_ids| row_ids.controller)
+                .or_else(configured_id)
+            {
                 out.value("controller_device_id", controller);
             }
             out.text("connector", &levels.connector)
@@ -93,7 +100,8 @@ pub(crate) fn processed(
         }
         (format!("{device}:{datapoint}"), out.end())
     };
-    points(report, topic, own, ids)
+
+    points(report, topic, row_ids, ids)
         .into_iter()
         .map(record)
         .collect()
@@ -104,21 +112,24 @@ pub(crate) fn processed(
 pub(crate) fn points(
     report: &Report,
     topic: &str,
-    own: Option<&RowIds>,
+    row_ids: Option<&RowIds>,
     ids: &NumericIds,
 ) -> Vec<(i32, i32, f64)> {
-    if let Some(own) = own {
-        let values = own.datapoints.iter().zip(report.readings.values());
+    if let Some(row_ids) = row_ids {
+        let values = row_ids.datapoints.iter().zip(report.readings.values());
         return values
-            .map(|(datapoint, value)| (own.device, *datapoint, *value))
+            .map(|(datapoint, value)| (row_ids.device, *datapoint, *value))
             .collect();
     }
     let Some(device) = device_id(report, topic, ids) else {
         return Vec::new();
     };
+
     let datapoint = |metric: &str| {
-        let of_stream = ids.datapoints.get(&format!("{}/{metric}", report.stream));
-        of_stream.or_else(|| ids.datapoints.get(metric)).copied()
+        let stream_datapoint = ids.datapoints.get(&format!("{}/{metric}", report.stream));
+        stream_datapoint
+            .or_else(|| ids.datapoints.get(metric))
+            .copied()
     };
     // Release 0.2 gave this name to the metrics of `{ts, values}`.
     let by_wrapped_name = |metric: &str| {
@@ -126,8 +137,8 @@ pub(crate) fn points(
         datapoint(&name).filter(|_| report.readings.get(&name).is_none())
     };
     let point = |(metric, value): (&str, f64)| {
-        let known = datapoint(metric).or_else(|| by_wrapped_name(metric));
-        Some((device, known.or_else(|| metric.parse().ok())?, value))
+        let mapped = datapoint(metric).or_else(|| by_wrapped_name(metric));
+        Some((device, mapped.or_else(|| metric.parse().ok())?, value))
     };
     report.readings.iter().filter_map(point).collect()
 }
@@ -135,22 +146,22 @@ pub(crate) fn points(
 /// Resolves the device ID. A value belongs to the sensor at a pin, never to the controller that has
 /// the pins.
 fn device_id(report: &Report, topic: &str, ids: &NumericIds) -> Option<i32> {
-    let at_pin = Topic::parse(topic).and_then(|topic| {
+    let pin_id = Topic::parse(topic).and_then(|topic| {
         let pin = format!(
             "{}/{}/{}",
             topic.controller, topic.connector, topic.component
         );
         ids.devices.get(&pin).copied()
     });
-    at_pin.or_else(|| {
+    pin_id.or_else(|| {
         let device = report.device.as_str();
-        let pins = format!("{device}/");
-        let mut later = ids
+        let pin_prefix = format!("{device}/");
+        let mut following = ids
             .devices
-            .range::<str, _>((Bound::Included(&*pins), Bound::Unbounded));
-        if later
+            .range::<str, _>((Bound::Included(&*pin_prefix), Bound::Unbounded));
+        if following
             .next()
-            .is_some_and(|(name, _)| name.starts_with(&pins))
+            .is_some_and(|(name, _)| name.starts_with(&pin_prefix))
         {
             return None;
         }
@@ -164,7 +175,8 @@ fn device_id(report: &Report, topic: &str, ids: &NumericIds) -> Option<i32> {
 /// Formats a UTC time like Python's `isoformat`.
 fn timestamp(at: Timestamp) -> String {
     let seconds = Timestamp::from_millis(at.seconds() * 1000).rfc3339();
-    let (seconds, millis) = (seconds.get(..19).unwrap_or_default(), at.millis() % 1000);
+    let seconds = seconds.get(..19).unwrap_or_default();
+    let millis = at.millis() % 1000;
     format!("{seconds}.{millis:03}000+00:00")
 }
 

@@ -74,6 +74,7 @@ pub(crate) fn umbel(record: &Record) -> String {
     out.text("topic", record.topic())
         .text("received_at", &record.received_at().rfc3339())
         .value("late", record.is_late);
+
     match &record.body {
         Body::Report(report, _) => add_report(&mut out, report),
         Body::Message(message) => add_message(&mut out, message),
@@ -143,6 +144,7 @@ fn add_report(out: &mut JsonObjectWriter, report: &Report) {
     out.text("stream", &report.stream)
         .text("at", &report.at.rfc3339())
         .value("metrics", metrics.end());
+
     if let Some(event) = &report.event {
         let mut inner = JsonObjectWriter::new();
         // The data is syntactically JSON, but a lone surrogate or a number like 1e999 would break

@@ -81,13 +81,14 @@ impl DiskHeadroom {
         let Some(free) = free_bytes else {
             return Self::Tight;
         };
+
         let step = Self::STEP_BYTES_MIN.max(reserve_bytes / 4);
-        let short = reserve_bytes.saturating_add(step);
+        let short_threshold = reserve_bytes.saturating_add(step);
         if free < reserve_bytes {
             Self::None
-        } else if free < short {
+        } else if free < short_threshold {
             Self::Short
-        } else if free < short.max(others_bytes).saturating_add(step) {
+        } else if free < short_threshold.max(others_bytes).saturating_add(step) {
             Self::Tight
         } else {
             Self::Plenty

@@ -60,7 +60,7 @@ pub(crate) fn check(target: &Kafka, tls: Option<&Tls>) -> Result<(), (&'static s
         .sasl
         .as_ref()
         .is_some_and(|sasl| sasl.mechanism != "PLAIN");
-    let (member, what, otherwise) = match (tls, has_scram) {
+    let (field, feature, alternative) = match (tls, has_scram) {
         _ if cfg!(feature = "kafka-tls") => return Ok(()),
         (None, false) => return Ok(()),
         (Some(_), _) => (
@@ -70,10 +70,11 @@ pub(crate) fn check(target: &Kafka, tls: Option<&Tls>) -> Result<(), (&'static s
         ),
         (None, true) => ("sasl", "SCRAM", ""),
     };
+
     let detail = format!(
-        "this program was built without {what} for Kafka: install the package, or build it with `--features kafka-tls`{otherwise}"
+        "this program was built without {feature} for Kafka: install the package, or build it with `--features kafka-tls`{alternative}"
     );
-    Err((member, detail))
+    Err((field, detail))
 }
 
 /// Client context that tracks librdkafka's connection errors.
@@ -154,12 +155,12 @@ enum ProduceError {
 impl Producer {
     async fn new(target: Kafka, tls: Option<&Tls>) -> Result<Self, String> {
         check(&target, tls).map_err(|(_, detail)| detail)?;
-        let listener = ConnectionMonitor::default();
-        let client = create(&config(&target, tls), listener.clone()).await?;
+        let monitor = ConnectionMonitor::default();
+        let client = create(&config(&target, tls), monitor.clone()).await?;
         Ok(Self {
             target,
             client,
-            listener,
+            listener: monitor,
         })
     }
 
@@ -191,14 +192,15 @@ impl Producer {
 
     async fn has_topic(&self) -> Result<bool, String> {
         let topic = &self.target.topic;
-        for within in METADATA_TIMEOUTS_MILLIS.map(Duration::from_millis) {
+        for timeout in METADATA_TIMEOUTS_MILLIS.map(Duration::from_millis) {
             let was_down = *self.listener.down.borrow();
-            let (client, name) = (self.client.get().clone(), topic.clone());
-            let looked = spawn_blocking(move || {
-                let metadata = client.client().fetch_metadata(Some(&name), within).ok()?;
+            let client = self.client.get().clone();
+            let name = topic.clone();
+            let lookup = spawn_blocking(move || {
+                let metadata = client.client().fetch_metadata(Some(&name), timeout).ok()?;
                 Some(metadata.topics().first()?.error().map(Code::from))
             });
-            match looked.await.map_err(|panic| panic.to_string())? {
+            match lookup.await.map_err(|panic| panic.to_string())? {
                 Some(None) => return Ok(true),
                 Some(Some(Code::UnknownTopicOrPartition | Code::UnknownTopic)) => return Ok(false),
                 Some(Some(code)) => {
@@ -221,25 +223,27 @@ impl Producer {
         } = &self.target;
         let admin: BackgroundDrop<AdminClient<ConnectionMonitor>> =
             create(config, ConnectionMonitor::default()).await?;
-        let created = {
+
+        let result = {
             let replicas = TopicReplication::Fixed(replicas.map_or(-1, i32::from));
-            let mut new = NewTopic::new(topic, i32::from(*partitions), replicas);
+            let mut new_topic = NewTopic::new(topic, i32::from(*partitions), replicas);
             if *format == Format::F2Processed {
-                new = new.set("cleanup.policy", "compact");
+                new_topic = new_topic.set("cleanup.policy", "compact");
             }
             let options = AdminOptions::new()
                 .request_timeout(Some(ADMIN_TIMEOUT))
                 .operation_timeout(Some(ADMIN_TIMEOUT / 2));
-            let topics = [new];
+            let topics = [new_topic];
             admin.get().create_topics(&topics, &options).await
         };
-        let why = match created.map(|mut results| results.pop()) {
+
+        let reason = match result.map(|mut results| results.pop()) {
             Ok(Some(Err((_, code)))) if code != Code::TopicAlreadyExists => code.to_string(),
             Err(error) => error.to_string(),
             Ok(_) => return Ok(()),
         };
         Err(format!(
-            "the topic `{topic}` does not exist and cannot be created: {why}"
+            "the topic `{topic}` does not exist and cannot be created: {reason}"
         ))
     }
 
@@ -263,22 +267,23 @@ impl Producer {
 
     fn enqueue(&self, record: &Record) -> Result<Vec<DeliveryFuture>, KafkaError> {
         let id = record.id.to_string();
-        let content = match self.target.format {
+        let content_type = match self.target.format {
             Format::CloudEvents => format::CLOUD_EVENTS,
             Format::Plain => format::plain_content_type(record),
             Format::Umbel | Format::F2Raw | Format::F2Processed => "application/json",
         };
         let headers = [
-            ("content-type", content),
+            ("content-type", content_type),
             ("umbel-id", &id),
             ("umbel-late", "true"),
         ];
         let headers = headers.iter().take(2 + usize::from(record.is_late));
+
         let enqueue = |(key, value): (String, Vec<u8>)| {
             let headers = headers
                 .clone()
-                .fold(OwnedHeaders::new(), |all, &(key, value)| {
-                    all.insert(Header {
+                .fold(OwnedHeaders::new(), |owned, &(key, value)| {
+                    owned.insert(Header {
                         key,
                         value: Some(value),
                     })
@@ -286,8 +291,8 @@ impl Producer {
             let message = FutureRecord::to(&self.target.topic)
                 .key(&key)
                 .payload(&value);
-            let sent = self.client.get().send_result(message.headers(headers));
-            sent.map_err(|(error, _)| error)
+            let result = self.client.get().send_result(message.headers(headers));
+            result.map_err(|(error, _)| error)
         };
         self.encode(record).into_iter().map(enqueue).collect()
     }
@@ -300,6 +305,7 @@ impl Producer {
         if deliveries.is_empty() {
             return Ok(Outcome::Skipped);
         }
+
         for delivery in deliveries {
             let report = tokio::select! {
                 biased;
@@ -314,52 +320,55 @@ impl Producer {
     }
 
     fn classify_error(&self, error: &KafkaError) -> ProduceError {
-        let (code, topic) = (error.rdkafka_error_code(), &self.target.topic);
-        let why = code.map_or_else(|| error.to_string(), |code| code.to_string());
-        let why = format!("the topic `{topic}` did not accept a record: {why}");
+        let code = error.rdkafka_error_code();
+        let topic = &self.target.topic;
+        let reason = code.map_or_else(|| error.to_string(), |code| code.to_string());
+        let reason = format!("the topic `{topic}` did not accept a record: {reason}");
         if code.map(ErrorClass::from_kafka) == Some(ErrorClass::DeadLetter) {
-            ProduceError::Refused(why)
+            ProduceError::Refused(reason)
         } else {
-            ProduceError::Failed(why)
+            ProduceError::Failed(reason)
         }
     }
 
     async fn send_all(&self, items: &mut [InFlightRecord]) -> Result<(), SendError> {
         // A broker rejects all records of a request together, so resend those individually.
-        let last = items.iter().rposition(|item| item.failures > 0);
-        let alone = last.map_or(0, |last| last + 1);
-        let (suspects, others) = items.split_at_mut(alone);
+        let last_suspect = items.iter().rposition(|item| item.failures > 0);
+        let suspect_count = last_suspect.map_or(0, |last_suspect| last_suspect + 1);
+        let (suspects, others) = items.split_at_mut(suspect_count);
         for item in suspects {
             item.outcome = Some(match self.confirm(self.enqueue(&item.record)).await {
                 Ok(outcome) => outcome,
-                Err(ProduceError::Refused(why)) => Outcome::Refused(why),
-                Err(ProduceError::Failed(why)) => return Err(why.into()),
+                Err(ProduceError::Refused(reason)) => Outcome::Refused(reason),
+                Err(ProduceError::Failed(reason)) => return Err(reason.into()),
             });
         }
+
         let enqueued: Vec<_> = others
             .iter()
             .map(|item| self.enqueue(&item.record))
             .collect();
-        let mut refusal = None;
+        let mut rejection = None;
         for (item, enqueued) in others.iter_mut().zip(enqueued) {
-            let has_left = enqueued.is_ok();
+            let is_enqueued = enqueued.is_ok();
             match self.confirm(enqueued).await {
                 // It is sent again, so that it stays behind the rejected ones.
-                Ok(Outcome::Delivered) if refusal.is_some() => {},
+                Ok(Outcome::Delivered) if rejection.is_some() => {},
                 Ok(outcome) => item.outcome = Some(outcome),
-                Err(ProduceError::Refused(why)) if !has_left => {
-                    item.outcome = Some(Outcome::Refused(why));
+                Err(ProduceError::Refused(reason)) if !is_enqueued => {
+                    item.outcome = Some(Outcome::Refused(reason));
                 },
-                Err(ProduceError::Refused(why)) => {
-                    (item.failures, item.record.is_late) = (1, true);
-                    refusal = Some(why);
+                Err(ProduceError::Refused(reason)) => {
+                    item.failures = 1;
+                    item.record.is_late = true;
+                    rejection = Some(reason);
                 },
                 // All later records are resent too, so that each device's latest record arrives
                 // last.
-                Err(ProduceError::Failed(why)) => return Err(why.into()),
+                Err(ProduceError::Failed(reason)) => return Err(reason.into()),
             }
         }
-        refusal.map_or(Ok(()), |why| Err(why.into()))
+        rejection.map_or(Ok(()), |reason| Err(reason.into()))
     }
 }
 
@@ -387,14 +396,14 @@ impl Connection for Producer {
 /// Creates a client on a blocking thread, because that starts threads and reads certificates.
 async fn create<T>(
     config: &ClientConfig,
-    listener: ConnectionMonitor,
+    monitor: ConnectionMonitor,
 ) -> Result<BackgroundDrop<T>, String>
 where
     T: rdkafka::config::FromClientConfigAndContext<ConnectionMonitor> + Send + 'static,
 {
     let config = config.clone();
-    let made = spawn_blocking(move || config.create_with_context(listener)).await;
-    match made.map_err(|panic| panic.to_string())? {
+    let result = spawn_blocking(move || config.create_with_context(monitor)).await;
+    match result.map_err(|panic| panic.to_string())? {
         Ok(client) => Ok(BackgroundDrop(Some(client))),
         // The library's message would reveal the value.
         Err(KafkaError::ClientConfig(_, _, key, _)) => {
@@ -409,6 +418,7 @@ fn config(target: &Kafka, tls: Option<&Tls>) -> ClientConfig {
     for (key, value) in SETTINGS {
         config.set(key, value);
     }
+
     let brokers: Vec<_> = target.brokers.iter().map(ToString::to_string).collect();
     let protocol = match (&target.sasl, tls) {
         (None, None) => "plaintext",
@@ -420,6 +430,7 @@ fn config(target: &Kafka, tls: Option<&Tls>) -> ClientConfig {
         .set("bootstrap.servers", brokers.join(","))
         .set("compression.type", target.compression)
         .set("security.protocol", protocol);
+
     if let Some(sasl) = &target.sasl {
         config
             .set("sasl.mechanism", sasl.mechanism)

@@ -92,14 +92,14 @@ struct Spools {
 impl Spools {
     /// Returns the size limit for new records. On a tight disk, new dead letters use up this space,
     /// so that they evict no older ones.
-    fn waiting_limit(&mut self, bytes_max: u64, room: DiskHeadroom) -> u64 {
-        let dead_limit = limit(&mut self.dead, DEAD_BYTES_MAX.min(bytes_max), room);
-        let excess = if room == DiskHeadroom::Tight {
+    fn waiting_limit(&mut self, bytes_max: u64, headroom: DiskHeadroom) -> u64 {
+        let dead_limit = limit(&mut self.dead, DEAD_BYTES_MAX.min(bytes_max), headroom);
+        let excess = if headroom == DiskHeadroom::Tight {
             self.dead.waiting().1.saturating_sub(dead_limit)
         } else {
             0
         };
-        limit(&mut self.waiting, bytes_max, room).saturating_sub(excess)
+        limit(&mut self.waiting, bytes_max, headroom).saturating_sub(excess)
     }
 }
 
@@ -145,8 +145,8 @@ impl Queue {
 
     fn buffer(&self, on_reject: OnReject, write: impl FnOnce(&mut Vec<u8>)) -> RecordState {
         let mut pending = self.pending.lock();
-        let before = pending.frames.len();
-        if before >= PENDING_BYTES_MAX {
+        let start = pending.frames.len();
+        if start >= PENDING_BYTES_MAX {
             drop(pending);
             self.stats.lost(
                 LossReason::DiskSlow,
@@ -156,9 +156,10 @@ impl Queue {
             write(&mut record);
             return RecordState::Rejected(record);
         }
+
         frame::put(&mut pending.frames, write);
-        if pending.frames.len() - before > RECORD_BYTES_MAX {
-            pending.frames.truncate(before);
+        if pending.frames.len() - start > RECORD_BYTES_MAX {
+            pending.frames.truncate(start);
             drop(pending);
             self.stats.lost(LossReason::TooLarge, 1);
             return RecordState::TooLarge;
@@ -166,12 +167,12 @@ impl Queue {
 
         pending.records += 1;
         if on_reject == OnReject::Retry {
-            pending.retried.push(before);
+            pending.retried.push(start);
         }
-        let range = before + frame::OVERHEAD..pending.frames.len();
+        let range = start + frame::OVERHEAD..pending.frames.len();
         let state = RecordState::Buffered(range, pending.flushed.subscribe());
         drop(pending);
-        if before == 0 {
+        if start == 0 {
             self.has_pending.notify_one();
         }
         state
@@ -185,60 +186,67 @@ impl Queue {
                 self.flush().await;
             }
         };
-        let look_after = async {
+        let maintain = async {
             loop {
                 self.maintain().await;
                 sleep(SYNC_INTERVAL).await;
             }
         };
-        tokio::join!(write, look_after);
+        tokio::join!(write, maintain);
     }
 
     /// Writes all pending records. Records that arrived during the previous write share one write.
     pub(crate) async fn flush(self: &Arc<Self>) {
         let this = Arc::clone(self);
-        let written = spawn_blocking(move || {
+        let result = spawn_blocking(move || {
             // Take the frames under the store lock, so that concurrent flushes stay in order.
             let mut store = this.store.lock();
-            let taken = std::mem::take(&mut *this.pending.lock());
-            let mut unwritten = taken.records - taken.retried.len() as u64;
-            let mut rest = taken.frames.as_slice();
-            let written = this.with_locked_spools(&mut store, |spools, room| {
+            let pending = std::mem::take(&mut *this.pending.lock());
+            let mut unwritten = pending.records - pending.retried.len() as u64;
+            let mut rest = pending.frames.as_slice();
+
+            let result = this.with_locked_spools(&mut store, |spools, headroom| {
                 unwritten = 0;
                 let limits = *this.limits.lock();
-                let limit = spools.waiting_limit(limits.bytes_max, room);
+                let limit = spools.waiting_limit(limits.bytes_max, headroom);
                 // The user's overflow policy is for a full spool. A filling disk rejects new records.
-                let when_full = (room == DiskHeadroom::Plenty).then_some(limits.when_full);
+                let when_full = (headroom == DiskHeadroom::Plenty).then_some(limits.when_full);
                 let appended = spools.waiting.append_prefix(&mut rest, limit, when_full);
-                let accepted = taken.frames.len() - rest.len();
-                let retried = taken.retried.iter().filter(|start| **start >= accepted);
+                let accepted = pending.frames.len() - rest.len();
+                let retried = pending.retried.iter().filter(|start| **start >= accepted);
                 spools.waiting.uncount_rejected(retried.count() as u64);
                 appended
             });
+
             this.stats.lost(LossReason::DiskError, unwritten);
-            taken.flushed.send_replace(Some(Flushed {
-                accepted: taken.frames.len() - rest.len(),
+            pending.flushed.send_replace(Some(Flushed {
+                accepted: pending.frames.len() - rest.len(),
                 rejected: rest.to_vec(),
             }));
             this.has_records.notify_one();
-            written
+            result
         });
-        if let Err(error) = written.await.unwrap_or_else(|panic| Err(panic.into())) {
+
+        if let Err(error) = result.await.unwrap_or_else(|panic| Err(panic.into())) {
             self.stats.record_error(&self.describe_error(&error));
         }
     }
 
     /// Frees space if the disk is low, syncs, and updates the gauges.
     pub(crate) async fn maintain(self: &Arc<Self>) {
-        let looked = self.with_spools(|queue, spools, room| {
+        let pending_syncs = self.with_spools(|queue, spools, headroom| {
             let waiting = &mut spools.waiting;
-            let dead = &mut spools.dead;
+            let dead_letters = &mut spools.dead;
             let limits = *queue.limits.lock();
-            if matches!(room, DiskHeadroom::Short | DiskHeadroom::None) {
-                for spool in spools.deferred.spools().chain([&mut *waiting, &mut *dead]) {
+            if matches!(headroom, DiskHeadroom::Short | DiskHeadroom::None) {
+                for spool in spools
+                    .deferred
+                    .spools()
+                    .chain([&mut *waiting, &mut *dead_letters])
+                {
                     // A small backlog stays: it was acknowledged, and dropping it frees little space.
-                    let least = segment_bytes(limits.bytes_max);
-                    while spool.waiting().1 > least
+                    let min_bytes = segment_bytes(limits.bytes_max);
+                    while spool.waiting().1 > min_bytes
                         && matches!(
                             queue.host.disk_headroom(),
                             DiskHeadroom::Short | DiskHeadroom::None
@@ -246,7 +254,7 @@ impl Queue {
                     {
                         spool.drop_oldest_segment()?;
                     }
-                    let limit = limit(spool, limits.bytes_max, room);
+                    let limit = limit(spool, limits.bytes_max, headroom);
                     spool.shrink(limit, OverflowPolicy::DropNewest)?;
                 }
             }
@@ -256,17 +264,18 @@ impl Queue {
                 times.extend(first.map(|first| first.received_at()));
             }
             queue.stats.set_oldest(times.into_iter().min());
-            Ok([waiting.take_sync(), dead.take_sync()])
+            Ok([waiting.take_sync(), dead_letters.take_sync()])
         });
-        let synced = match looked.await {
+
+        let synced = match pending_syncs.await {
             Ok(syncs) => spawn_blocking(|| syncs.into_iter().try_for_each(|sync| sync()))
                 .await
                 .unwrap_or_else(|panic| Err(panic.into()))
                 .map_err(|error| self.describe_error(&error)),
-            Err(why) => Err(why),
+            Err(reason) => Err(reason),
         };
-        if let Err(why) = synced {
-            self.stats.record_error(&why);
+        if let Err(reason) = synced {
+            self.stats.record_error(&reason);
         }
         self.stats.update_gauges(&self.stats.status());
     }
@@ -293,26 +302,27 @@ impl Queue {
         self: &Arc<Self>,
         id: SpoolId,
         end: Position,
-        dead: Vec<StoredDeadLetter>,
+        dead_letters: Vec<StoredDeadLetter>,
     ) -> Result<(), String> {
-        self.with_spools(move |queue, spools, room| {
+        self.with_spools(move |queue, spools, headroom| {
             let mut frames = Vec::new();
-            for letter in dead {
+            for letter in dead_letters {
                 frame::put(&mut frames, |out| letter.put(out));
             }
+
             let bytes_max = DEAD_BYTES_MAX.min(queue.limits.lock().bytes_max);
-            let limit = limit(&mut spools.dead, bytes_max, room);
-            let limit = if room == DiskHeadroom::Tight {
+            let limit = limit(&mut spools.dead, bytes_max, headroom);
+            let limit = if headroom == DiskHeadroom::Tight {
                 bytes_max
             } else {
                 limit
             };
-            let kept = spools
+            let appended = spools
                 .dead
                 .append(&frames, limit, OverflowPolicy::DropOldest);
             // Commit even if the dead letters could not be stored. They count as lost and must not
             // be retried forever.
-            spools.select(id)?.commit(end).and(kept)
+            spools.select(id)?.commit(end).and(appended)
         })
         .await
     }
@@ -335,18 +345,18 @@ impl Queue {
     /// Moves the current dead letters back to the spool while it has space. Returns the number
     /// moved.
     pub(crate) async fn retry_dead_letters(self: &Arc<Self>) -> Result<u64, String> {
-        let all = self
+        let total = self
             .with_spools(|_, spools, _| Ok(spools.dead.waiting().0))
             .await?;
         let mut moved = 0;
-        while moved < all {
-            let left = usize::try_from(all - moved).unwrap_or(usize::MAX);
-            let more = self.with_spools(move |queue, spools, room| {
-                queue.requeue_dead_letters(spools, room, left)
+        while moved < total {
+            let remaining = usize::try_from(total - moved).unwrap_or(usize::MAX);
+            let requeued = self.with_spools(move |queue, spools, headroom| {
+                queue.requeue_dead_letters(spools, headroom, remaining)
             });
-            match more.await? {
+            match requeued.await? {
                 0 => break,
-                more => moved += more,
+                requeued => moved += requeued,
             }
             self.has_records.notify_one();
         }
@@ -356,7 +366,7 @@ impl Queue {
     fn requeue_dead_letters(
         &self,
         spools: &mut Spools,
-        room: DiskHeadroom,
+        headroom: DiskHeadroom,
         records_max: usize,
     ) -> io::Result<u64> {
         let bytes_max = self.limits.lock().bytes_max;
@@ -364,7 +374,8 @@ impl Queue {
         let oldest = spools
             .dead
             .read(records_max, DEAD_READ_BYTES.min(segment))?;
-        let (count, mut frames) = (oldest.records.len() as u64, Vec::new());
+        let count = oldest.records.len() as u64;
+        let mut frames = Vec::new();
         for letter in oldest
             .records
             .into_iter()
@@ -372,12 +383,13 @@ impl Queue {
         {
             frame::put(&mut frames, |out| letter.put_for_retry(out));
         }
-        let limit = limit(&mut spools.waiting, bytes_max, room);
+
+        let limit = limit(&mut spools.waiting, bytes_max, headroom);
         // With a margin for the headers of segments.
-        let others_max = limit.saturating_sub(frames.len() as u64 + 1024);
+        let existing_bytes_max = limit.saturating_sub(frames.len() as u64 + 1024);
         if !spools
             .waiting
-            .shrink(others_max, OverflowPolicy::DropNewest)?
+            .shrink(existing_bytes_max, OverflowPolicy::DropNewest)?
         {
             return Ok(0);
         }
@@ -417,12 +429,12 @@ impl Queue {
         work: impl FnOnce(&Self, &mut Spools, DiskHeadroom) -> io::Result<T> + Send + 'static,
     ) -> Result<T, String> {
         let this = Arc::clone(self);
-        let done = spawn_blocking(move || {
+        let result = spawn_blocking(move || {
             let mut store = this.store.lock();
-            this.with_locked_spools(&mut store, |spools, room| work(&this, spools, room))
+            this.with_locked_spools(&mut store, |spools, headroom| work(&this, spools, headroom))
         });
-        let done = done.await.unwrap_or_else(|panic| Err(panic.into()));
-        done.map_err(|error| self.describe_error(&error))
+        let result = result.await.unwrap_or_else(|panic| Err(panic.into()));
+        result.map_err(|error| self.describe_error(&error))
     }
 
     /// Opens the spools if necessary, runs `work`, and updates the statistics.
@@ -441,23 +453,24 @@ impl Queue {
         let Store::Open(spools) = store else {
             return Err(io::Error::other("the spool is closed"));
         };
-        let room = self.host.disk_headroom();
-        let done = work(spools, room);
+
+        let headroom = self.host.disk_headroom();
+        let result = work(spools, headroom);
         let waiting = spools.deferred.spools().chain([&mut spools.waiting]);
         let waiting = waiting.map(|spool| (spool, LossReason::SpoolFull));
         for (spool, when_full) in waiting.chain([(&mut spools.dead, LossReason::DeadLettersFull)]) {
             let losses = spool.take_losses();
-            let for_room = if room == DiskHeadroom::Plenty {
+            let overflow_reason = if headroom == DiskHeadroom::Plenty {
                 when_full
             } else {
                 LossReason::DiskFull
             };
-            self.stats.lost(for_room, losses.for_room);
+            self.stats.lost(overflow_reason, losses.for_room);
             self.stats.lost(LossReason::DiskError, losses.unwritten);
             self.stats.lost(LossReason::Damaged, losses.damaged);
         }
         self.publish_backlog(spools);
-        done
+        result
     }
 
     fn describe_error(&self, error: &io::Error) -> String {
@@ -469,16 +482,19 @@ impl Queue {
 }
 
 /// Returns the current size limit of a spool.
-fn limit(spool: &mut Spool, bytes_max: u64, room: DiskHeadroom) -> u64 {
-    let least = segment_bytes(bytes_max);
-    match room {
+fn limit(spool: &mut Spool, bytes_max: u64, headroom: DiskHeadroom) -> u64 {
+    let min_bytes = segment_bytes(bytes_max);
+    match headroom {
         DiskHeadroom::Plenty => {
             spool.unfreeze_size();
             bytes_max
         },
         // A spool drops whole segments, and must be able to reuse that space.
-        DiskHeadroom::Tight => spool.freeze_size(2 * least).max(least).min(bytes_max),
-        DiskHeadroom::Short => least,
+        DiskHeadroom::Tight => spool
+            .freeze_size(2 * min_bytes)
+            .max(min_bytes)
+            .min(bytes_max),
+        DiskHeadroom::Short => min_bytes,
         DiskHeadroom::None => 0,
     }
 }

@@ -59,36 +59,40 @@ impl Record {
         match &self.body {
             Body::Report(report, _) => Some(report.device.clone()),
             Body::Message(message) => {
-                let of_event = || DeviceId::parse(client_of_event(&message.topic)?).ok();
-                let named = device_scope(&message.topic).or_else(of_event);
-                named.or_else(|| message.publisher.as_ref()?.as_device())
+                let event_device = || DeviceId::parse(client_of_event(&message.topic)?).ok();
+                let topic_device = device_scope(&message.topic).or_else(event_device);
+                topic_device.or_else(|| message.publisher.as_ref()?.as_device())
             },
         }
     }
 
     /// Records with the same key keep their order.
     pub(crate) fn key(&self) -> String {
-        let other = || {
+        let fallback = || {
             client_of_event(self.topic())
                 .unwrap_or_else(|| self.topic())
                 .to_owned()
         };
-        self.device().map_or_else(other, String::from)
+        self.device().map_or_else(fallback, String::from)
     }
 
     /// Reads what [`put_report`] or [`put_message`] wrote.
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
-        let mut from = Reader(bytes);
-        let (is_late, kind) = (from.flag()?, from.byte()?);
-        let (run, number) = (from.number()?, from.number()?);
-        let (received_at, topic) = (from.time()?, from.text()?);
+        let mut reader = Reader(bytes);
+        let is_late = reader.flag()?;
+        let kind = reader.byte()?;
+        let run = reader.number()?;
+        let number = reader.number()?;
+        let received_at = reader.time()?;
+        let topic = reader.text()?;
+
         let body = match kind {
-            REPORT | NUMBERED_REPORT => Body::Report(from.report(received_at)?, topic),
-            MESSAGE => Body::Message(from.message(received_at, topic)?),
+            REPORT | NUMBERED_REPORT => Body::Report(reader.report(received_at)?, topic),
+            MESSAGE => Body::Message(reader.message(received_at, topic)?),
             _ => return None,
         };
         let ids = match kind {
-            NUMBERED_REPORT => Some(from.row_ids()?),
+            NUMBERED_REPORT => Some(reader.row_ids()?),
             _ => None,
         };
         Some(Self {
@@ -123,11 +127,13 @@ pub(crate) fn put_report(
     put_bytes(out, report.device.as_str());
     put_bytes(out, report.stream.as_ref());
     out.put_u64_le(report.at.millis());
+
     put_length(out, report.readings.len());
     for (name, value) in report.readings.iter() {
         put_bytes(out, name);
         out.put_f64_le(value);
     }
+
     put_option(out, report.event.as_deref(), |out, event| {
         put_bytes(out, &event.kind);
         put_bytes(out, &event.data);
@@ -154,9 +160,10 @@ pub(crate) fn put_message(out: &mut Vec<u8>, id: RecordId, message: &Message) {
     put_option(out, message.expires_at, |out, at| {
         out.put_u64_le(at.millis());
     });
+
     put_option(out, message.properties.as_deref(), |out, properties| {
-        put_option(out, properties.payload_is_utf8, |out, is| {
-            out.push(is.into());
+        put_option(out, properties.payload_is_utf8, |out, is_utf8| {
+            out.push(is_utf8.into());
         });
         put_option(out, properties.content_type.as_ref(), put_bytes);
         put_option(out, properties.response_topic.as_ref(), put_bytes);
@@ -186,11 +193,11 @@ impl StoredDeadLetter {
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Option<Self> {
-        let mut from = Reader(bytes);
+        let mut reader = Reader(bytes);
         Some(Self {
-            at: from.time()?,
-            reason: from.text()?,
-            record: from.0,
+            at: reader.time()?,
+            reason: reader.text()?,
+            record: reader.0,
         })
     }
 
@@ -230,17 +237,21 @@ struct Reader(Bytes);
 
 impl Reader {
     fn report(&mut self, received_at: Timestamp) -> Option<Report> {
-        let (device, stream, at) = (self.text()?, self.text()?, self.time()?);
+        let device = self.text()?;
+        let stream = self.text()?;
+        let at = self.time()?;
         let mut readings = Readings::default();
         for _ in 0..self.length()? {
             readings
                 .push(&self.text()?, self.0.try_get_f64_le().ok()?)
                 .ok()?;
         }
-        let event = self.option(|from| {
-            let (kind, data) = (from.text()?, from.text()?);
+        let event = self.option(|reader| {
+            let kind = reader.text()?;
+            let data = reader.text()?;
             Some(Box::new(Event { kind, data }))
         })?;
+
         Some(Report {
             device: DeviceId::parse(&device).ok()?,
             stream: stream.into(),
@@ -263,11 +274,11 @@ impl Reader {
 
     fn message(&mut self, received_at: Timestamp, topic: String) -> Option<Message> {
         let payload = self.bytes()?;
-        let all = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
-        let qos = *all.get(usize::from(self.byte()?))?;
+        let levels = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
+        let qos = *levels.get(usize::from(self.byte()?))?;
         Some(Message {
             retain: self.flag()?,
-            publisher: self.option(|from| ClientId::parse(&from.text()?).ok())?,
+            publisher: self.option(|reader| ClientId::parse(&reader.text()?).ok())?,
             expires_at: self.option(Self::time)?,
             properties: self.option(Self::properties)?.map(Box::new),
             ..Message::from_cluster(topic, payload, qos, received_at)

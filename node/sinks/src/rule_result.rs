@@ -14,6 +14,7 @@ pub(crate) fn to_report(rule: &Name, message: &Message) -> Result<Report, String
     let device = device.ok_or(
         "a Postgres sink needs a device: set the action's `topic` to `umbel/devices/ID/…`",
     )?;
+
     let data = String::from_utf8_lossy(&message.payload).into_owned();
     let mut readings = Readings::default();
     for (name, value) in members(&data)
@@ -26,6 +27,7 @@ pub(crate) fn to_report(rule: &Name, message: &Message) -> Result<Report, String
                 .map_err(|error| format!("`{name}`: {error}"))?;
         }
     }
+
     let event = Some(Box::new(Event {
         kind: rule.to_string(),
         data,

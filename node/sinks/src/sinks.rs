@@ -94,10 +94,10 @@ struct RunningSink {
 impl Sinks {
     /// Creates an empty set of sinks. Each spool gets a subdirectory of `dir`.
     pub fn new(dir: &Path, host: Arc<dyn Host>) -> Self {
-        let run = generate(&SystemRandom::new()).map(|bytes| u64::from_le_bytes(bytes.expose()));
+        let run_id = generate(&SystemRandom::new()).map(|bytes| u64::from_le_bytes(bytes.expose()));
         Self {
             dir: dir.to_owned(),
-            run: run.expect("the system RNG works, because TLS needs it too"),
+            run: run_id.expect("the system RNG works, because TLS needs it too"),
             host,
             numbers: AtomicU64::new(0),
             all: RwLock::default(),
@@ -109,50 +109,59 @@ impl Sinks {
 
     /// Starts and stops sinks to match `wanted`. Spools stay until [`Self::delete_orphans`]. Must
     /// not run concurrently.
-    pub async fn reconcile(&self, wanted: BTreeMap<Name, SinkDefinition>) {
-        let folders = wanted.iter().map(|(name, one)| folder(name, one.created));
+    pub async fn reconcile(&self, definitions: BTreeMap<Name, SinkDefinition>) {
+        let folders = definitions
+            .iter()
+            .map(|(name, entry)| folder(name, entry.created));
         *self.folders.lock() = folders.collect();
-        let gone: Vec<_> = {
-            let mut all = self.all.write();
-            let gone = all.extract_if(.., |name, running| {
-                let defined = wanted.get(name);
-                defined.is_none_or(|one| one.created != running.created || one.sink.is_none())
+
+        let removed: Vec<_> = {
+            let mut sinks = self.all.write();
+            let removed = sinks.extract_if(.., |name, running| {
+                let definition = definitions.get(name);
+                definition
+                    .is_none_or(|entry| entry.created != running.created || entry.sink.is_none())
             });
-            let gone = gone.map(|(_, running)| running.queue).collect();
+            let removed = removed.map(|(_, running)| running.queue).collect();
+
             for (
                 name,
                 SinkDefinition {
-                    created,
+                    created: creation_revision,
                     revision,
                     sink,
                 },
-            ) in wanted
+            ) in definitions
             {
                 let Some(sink) = sink else { continue };
-                let running = all.entry(name.clone());
-                let running = running.or_insert_with(|| self.start(&name, created, sink.clone()));
+                let running = sinks.entry(name.clone());
+                let running =
+                    running.or_insert_with(|| self.start(&name, creation_revision, sink.clone()));
                 if running.revision != revision {
-                    (running.revision, running.sink) = (revision, sink);
+                    running.revision = revision;
+                    running.sink = sink;
                     self.restart(name, running);
                 }
             }
-            let has_topics = all.values().any(|one| !one.sink.topics.is_empty());
+
+            let has_topics = sinks.values().any(|entry| !entry.sink.topics.is_empty());
             self.has_topics.store(has_topics, Ordering::Release);
-            gone
+            removed
         };
-        for queue in gone {
+
+        for queue in removed {
             Arc::clone(&queue).close().await;
             // Reset the gauges, so that alerts for a deleted sink stop firing.
             queue.stats.update_gauges(&Status::default());
         }
     }
 
-    fn start(&self, name: &Name, created: u64, sink: Sink) -> RunningSink {
+    fn start(&self, name: &Name, creation_revision: u64, sink: Sink) -> RunningSink {
         let stats = Stats::new(name, Arc::clone(&self.host));
-        let dir = self.dir.join(folder(name, created));
+        let dir = self.dir.join(folder(name, creation_revision));
         let queue = Arc::new(Queue::new(&dir, Arc::clone(&self.host), stats, sink.spool));
         RunningSink {
-            created,
+            created: creation_revision,
             revision: 0,
             sink,
             _writer: AbortOnDropHandle::new(tokio::spawn(critical(
@@ -174,12 +183,13 @@ impl Sinks {
             State::Starting
         };
         queue.stats.restarted(state, sink.spool.bytes_max);
+
         if !sink.is_paused {
             let queue = Arc::clone(queue);
             let target = sink.target.clone();
-            let run = self.run;
+            let run_id = self.run;
             let deliver =
-                move || Delivery::new(name.clone(), Arc::clone(&queue), run).run(target.clone());
+                move || Delivery::new(name.clone(), Arc::clone(&queue), run_id).run(target.clone());
             let task = tokio::spawn(restarting("sink_delivery", sleep, deliver));
             running.delivery = Some(AbortOnDropHandle::new(task));
         }
@@ -188,16 +198,16 @@ impl Sinks {
     /// Lists the spool directories that belong to no defined sink.
     pub async fn orphans(&self) -> Vec<String> {
         let dir = self.dir.clone();
-        let found = spawn_blocking(move || {
+        let orphans = spawn_blocking(move || {
             let entries = fs::read_dir(dir).into_iter().flatten().flatten();
             let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
             names
                 .filter(|name| name.contains(SEPARATOR))
                 .collect::<Vec<_>>()
         });
-        let mut found = found.await.unwrap_or_default();
-        found.retain(|name| !self.folders.lock().contains(name));
-        found
+        let mut orphans = orphans.await.unwrap_or_default();
+        orphans.retain(|name| !self.folders.lock().contains(name));
+        orphans
     }
 
     /// Deletes orphaned spools. The caller must be sure that the set of sinks is complete.
@@ -248,24 +258,24 @@ impl Sinks {
 
     /// Returns the status of each sink on this node.
     pub fn statuses(&self) -> BTreeMap<Name, Status> {
-        let all = self.all.read();
-        let statuses = all
+        let sinks = self.all.read();
+        let statuses = sinks
             .iter()
-            .map(|(name, one)| (name.clone(), one.queue.stats.status()));
+            .map(|(name, running)| (name.clone(), running.queue.stats.status()));
         statuses.collect()
     }
 
     /// The oldest dead letters of a sink on this node.
     pub async fn dead_letters(&self, sink: &Name, limit: usize) -> Result<Vec<DeadLetter>, String> {
-        let shown = |dead: StoredDeadLetter| {
-            let record = Record::decode(dead.record)?;
+        let to_view = |letter: StoredDeadLetter| {
+            let record = Record::decode(letter.record)?;
             let mut payload = format::umbel(&record);
             payload.truncate(payload.floor_char_boundary(SHOWN_BYTES_MAX));
             Some(DeadLetter {
                 id: record.id.to_string(),
                 node: self.host.node(),
-                at: dead.at,
-                reason: dead.reason,
+                at: letter.at,
+                reason: letter.reason,
                 device: record.device().map(String::from),
                 topic: record.topic().to_owned(),
                 stream: match &record.body {
@@ -275,8 +285,9 @@ impl Sinks {
                 payload,
             })
         };
+
         let letters = self.queue(sink)?.dead_letters(limit).await?;
-        Ok(letters.into_iter().filter_map(shown).collect())
+        Ok(letters.into_iter().filter_map(to_view).collect())
     }
 
     /// Moves dead letters back to the spool while it has space. Returns the number moved.
@@ -293,15 +304,15 @@ impl Sinks {
     /// revision at creation.
     pub async fn backlog(&self) -> Result<Option<(Name, u64, Backlog)>, String> {
         let queues: Vec<_> = {
-            let all = self.all.read();
-            let queues = all
+            let sinks = self.all.read();
+            let queues = sinks
                 .iter()
-                .map(|(name, one)| (name.clone(), one.created, Arc::clone(&one.queue)));
+                .map(|(name, running)| (name.clone(), running.created, Arc::clone(&running.queue)));
             queues.collect()
         };
-        for (name, created, queue) in queues {
+        for (name, creation_revision, queue) in queues {
             if let Some(backlog) = queue.backlog().await? {
-                return Ok(Some((name, created, backlog)));
+                return Ok(Some((name, creation_revision, backlog)));
             }
         }
         Ok(None)
@@ -310,14 +321,16 @@ impl Sinks {
     /// Stores the records of another node's [`Backlog`] durably.
     pub async fn accept(
         &self,
-        (sink, created): (&Name, u64),
+        (sink, creation_revision): (&Name, u64),
         records: Vec<Bytes>,
         are_dead_letters: bool,
     ) -> Result<(), String> {
         let queue = {
-            let all = self.all.read();
-            let same = all.get(sink).filter(|one| one.created == created);
-            same.map(|one| Arc::clone(&one.queue))
+            let sinks = self.all.read();
+            let matching = sinks
+                .get(sink)
+                .filter(|running| running.created == creation_revision);
+            matching.map(|running| Arc::clone(&running.queue))
         };
         let queue = queue.ok_or("the sink does not run on this node")?;
         queue.accept(records, are_dead_letters).await
@@ -325,28 +338,33 @@ impl Sinks {
 
     /// Flushes the buffers, lets healthy sinks deliver for up to `patience`, and syncs the rest for
     /// the next start.
-    pub async fn stop(&self, patience: Duration) {
+    pub async fn stop(&self, time_limit: Duration) {
         let queues: Vec<_> = {
-            let all = self.all.read();
-            all.values().map(|one| Arc::clone(&one.queue)).collect()
+            let sinks = self.all.read();
+            sinks
+                .values()
+                .map(|running| Arc::clone(&running.queue))
+                .collect()
         };
         join_all(queues.iter().map(Queue::flush)).await;
+
         let is_busy = |status: Status| status.state == State::Ok && status.waiting > 0;
         let delivered = async {
             while self.statuses().into_values().any(is_busy) {
                 sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
-        if timeout(patience, delivered).await.is_err() {
+        if timeout(time_limit, delivered).await.is_err() {
             tracing::debug!("sinks were still delivering");
         }
-        let all = std::mem::take(&mut *self.all.write());
+
+        let sinks = std::mem::take(&mut *self.all.write());
         for (
             name,
             RunningSink {
                 queue, delivery, ..
             },
-        ) in all
+        ) in sinks
         {
             drop(delivery);
             queue.flush().await;
@@ -360,8 +378,12 @@ impl Sinks {
     }
 
     fn queue(&self, sink: &Name) -> Result<Arc<Queue>, String> {
-        let found = self.all.read().get(sink).map(|one| Arc::clone(&one.queue));
-        found.ok_or_else(|| format!("there is no sink `{sink}` here"))
+        let queue = self
+            .all
+            .read()
+            .get(sink)
+            .map(|running| Arc::clone(&running.queue));
+        queue.ok_or_else(|| format!("there is no sink `{sink}` here"))
     }
 
     fn id(&self) -> RecordId {
@@ -383,8 +405,8 @@ impl Sinks {
         id: Option<changes::RecordId>,
     ) -> Result<SpoolFuture, String> {
         let id = id.map_or_else(|| self.id(), RecordId::from);
-        let all = self.all.read();
-        let running = all
+        let sinks = self.all.read();
+        let running = sinks
             .get(sink)
             .ok_or("the sink is not running on this node")?;
         if let Target::Mqtt(bridge) = &running.sink.target
@@ -395,6 +417,7 @@ impl Sinks {
                 message.topic
             ));
         }
+
         let receipt = if matches!(running.sink.target, Target::Postgres(_)) {
             let report = crate::rule_result::to_report(rule, message)?;
             running
@@ -414,30 +437,34 @@ impl Sinks {
 
 impl SinkPort for Sinks {
     fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool> {
-        let all = self.all.read();
-        if all.is_empty() && !self.folders.lock().is_empty() {
+        let sinks = self.all.read();
+        if sinks.is_empty() && !self.folders.lock().is_empty() {
             // The node is stopping, and another one takes its bridges over.
             return None;
         }
-        let found = all.iter().find(|(name, running)| {
+
+        let inbound_bridge = sinks.iter().find(|(name, running)| {
             bridge::publishes_as(name, publisher)
                 && !running.sink.is_paused
                 && matches!(&running.sink.target, Target::Mqtt(target) if !target.inbound.is_empty())
         });
-        found.map_or(Some(false), |(_, running)| {
+        inbound_bridge.map_or(Some(false), |(_, running)| {
             running.queue.stats.is_receiving()
         })
     }
 
-    fn offer(&self, offer: StreamOutput<'_>) -> Option<SpoolFuture> {
+    fn offer(&self, output: StreamOutput<'_>) -> Option<SpoolFuture> {
         let mut receipts = Vec::new();
-        let all = self.all.read();
-        for (name, RunningSink { sink, queue, .. }) in all.iter() {
-            let is_named = offer.sinks.iter().any(|named| named == name.as_str());
-            if sink.accepts_stream(offer.stream, is_named) {
-                let pushed = offer.reports.iter().map(|report| {
+        let sinks = self.all.read();
+        for (name, RunningSink { sink, queue, .. }) in sinks.iter() {
+            let is_named = output
+                .sinks
+                .iter()
+                .any(|sink_name| sink_name == name.as_str());
+            if sink.accepts_stream(output.stream, is_named) {
+                let pushed = output.reports.iter().map(|report| {
                     queue.push(|out| {
-                        put_report(out, self.id(), &offer.message.topic, report, offer.ids);
+                        put_report(out, self.id(), &output.message.topic, report, output.ids);
                     })
                 });
                 receipts.extend(pushed);
@@ -450,12 +477,13 @@ impl SinkPort for Sinks {
         if message.is_logged || !self.has_topics.load(Ordering::Acquire) {
             return None;
         }
+
         let mut receipts = Vec::new();
-        let all = self.all.read();
-        for (name, RunningSink { sink, queue, .. }) in all.iter() {
-            let goes_back =
+        let sinks = self.all.read();
+        for (name, RunningSink { sink, queue, .. }) in sinks.iter() {
+            let is_echo =
                 || matches!(sink.target, Target::Mqtt(_)) && bridge::arrived_via(name, message);
-            if sink.accepts_topic(&message.topic) && !goes_back() {
+            if sink.accepts_topic(&message.topic) && !is_echo() {
                 receipts.push(queue.push(|out| put_message(out, self.id(), message)));
             }
         }
@@ -463,8 +491,8 @@ impl SinkPort for Sinks {
     }
 }
 
-fn folder(name: &Name, created: u64) -> String {
-    format!("{name}{SEPARATOR}{created}")
+fn folder(name: &Name, creation_revision: u64) -> String {
+    format!("{name}{SEPARATOR}{creation_revision}")
 }
 
 fn spooled(receipts: Vec<Receipt>) -> Option<SpoolFuture> {

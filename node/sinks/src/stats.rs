@@ -77,6 +77,7 @@ impl Stats {
             host,
             inner: Mutex::default(),
         };
+
         // Initialize the counters, so that `rate()` sees their first increase.
         for name in [
             names::DELIVERED,
@@ -95,7 +96,8 @@ impl Stats {
     /// Resets the state after the sink's definition changed.
     pub(crate) fn restarted(&self, state: State, spool_bytes_max: u64) {
         let mut inner = self.inner.lock();
-        (inner.outbound, inner.inbound) = (state, State::Ok);
+        inner.outbound = state;
+        inner.inbound = State::Ok;
         inner.deferred.clear();
         inner.is_receiving = None;
         inner.status.spool_bytes_max = spool_bytes_max;
@@ -131,7 +133,9 @@ impl Stats {
 
     /// Records an error without changing the sink's state.
     pub(crate) fn record_error(&self, detail: &str) {
-        let (at, node, detail) = (self.host.now(), self.host.node(), one_line(detail));
+        let at = self.host.now();
+        let node = self.host.node();
+        let detail = one_line(detail);
         let mut inner = self.inner.lock();
         if is_due(&mut inner.error_logged_at, at) {
             inner.is_error_logged = true;
@@ -159,13 +163,16 @@ impl Stats {
         if count == 0 {
             return;
         }
+
         self.count_loss(loss, count);
         let now = self.host.now();
         let mut inner = self.inner.lock();
         inner.status.dropped += count;
         inner.status.last_drop_at = Some(now);
+
         if is_due(&mut inner.loss_logged_at, now) {
-            let (reason, so_far) = (loss.label(), inner.status.dropped);
+            let reason = loss.label();
+            let so_far = inner.status.dropped;
             tracing::warn!(
                 sink = self.name,
                 reason,
@@ -178,7 +185,8 @@ impl Stats {
     /// Updates the spool and dead-letter counts.
     pub(crate) fn spooled(&self, (waiting, bytes): (u64, u64), dead_letters: u64) {
         let mut inner = self.inner.lock();
-        (inner.status.waiting, inner.status.waiting_bytes) = (waiting, bytes);
+        inner.status.waiting = waiting;
+        inner.status.waiting_bytes = bytes;
         inner.status.dead_letters = dead_letters;
         inner.oldest = inner.oldest.filter(|_| waiting > 0);
     }
@@ -223,7 +231,7 @@ impl Stats {
     /// Sets the state and returns the previous one.
     fn set(&self, direction: Direction, state: State) -> State {
         let mut inner = self.inner.lock();
-        let known = match direction {
+        let current = match direction {
             Direction::Out => &mut inner.outbound,
             Direction::In => &mut inner.inbound,
             Direction::Deferred(id) if state == State::Ok => {
@@ -231,7 +239,7 @@ impl Stats {
             },
             Direction::Deferred(id) => inner.deferred.entry(id).or_insert(State::Ok),
         };
-        std::mem::replace(known, state)
+        std::mem::replace(current, state)
     }
 
     fn count(&self, name: &'static str, count: u64) {

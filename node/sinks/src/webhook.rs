@@ -59,12 +59,12 @@ impl Endpoint {
             .secret
             .as_ref()
             .map(|secret| SigningKey::parse(secret.expose()));
-        let plain = || WebClient::new(Some(RootCertStore::empty())).allowing_http();
+        let http_client = || WebClient::new(Some(RootCertStore::empty())).allowing_http();
         Ok(Self {
             key: key
                 .transpose()
                 .map_err(|error| format!("`secret` {error}"))?,
-            web: tls.map_or_else(plain, WebClient::with_tls),
+            web: tls.map_or_else(http_client, WebClient::with_tls),
             target,
             host,
         })
@@ -94,38 +94,39 @@ impl Endpoint {
                 },
                 WebhookProtocol::Aws(target) => match self.aws(target).delivery(record) {
                     Ok(request) => request,
-                    Err(why) => {
-                        item.outcome = Some(Outcome::Refused(why));
+                    Err(reason) => {
+                        item.outcome = Some(Outcome::Refused(reason));
                         continue;
                     },
                 },
             };
 
             item.sent_at = Instant::now();
-            let (verdict, failure, excerpt) = match self.web.call(request, BOUNDS).await {
-                Ok(answer) if answer.status.is_success() => {
+            let (error_class, failure, excerpt) = match self.web.call(request, BOUNDS).await {
+                Ok(response) if response.status.is_success() => {
                     item.outcome = Some(Outcome::Delivered);
                     continue;
                 },
-                Ok(answer) => {
-                    let (class, failure) = self.classify(&answer);
-                    (class, failure, self.body_excerpt(&answer))
+                Ok(response) => {
+                    let (class, failure) = self.classify(&response);
+                    (class, failure, self.body_excerpt(&response))
                 },
-                Err(silence) => {
-                    let failure = format!("the endpoint does not answer: {silence}").into();
-                    let verdict = if silence.was_sent {
+                Err(error) => {
+                    let failure = format!("the endpoint does not answer: {error}").into();
+                    let error_class = if error.was_sent {
                         ErrorClass::Suspect
                     } else {
                         ErrorClass::RetryLater
                     };
-                    (verdict, failure, String::new())
+                    (error_class, failure, String::new())
                 },
             };
-            let why = || format!("{}{excerpt}", failure.detail);
-            match verdict {
-                ErrorClass::DeadLetter => item.outcome = Some(Outcome::Refused(why())),
+
+            let reason = || format!("{}{excerpt}", failure.detail);
+            match error_class {
+                ErrorClass::DeadLetter => item.outcome = Some(Outcome::Refused(reason())),
                 ErrorClass::Suspect => {
-                    item.record_failure(&why(), self.target.attempts);
+                    item.record_failure(&reason(), self.target.attempts);
                     return Err(failure);
                 },
                 ErrorClass::RetryLater => return Err(failure),
@@ -171,12 +172,14 @@ impl Endpoint {
         {
             target.resource = resource.map(str::to_owned);
         }
+
         let request = match self.target.aws() {
             Some(target) => self.aws(target).test()?,
             None => self.request(id, CLOUD_EVENTS, test_event(id, self.host.now()).into())?,
         };
         let response = self.web.call(request, BOUNDS).await;
-        let response = response.map_err(|why| format!("the endpoint does not answer: {why}"))?;
+        let response =
+            response.map_err(|error| format!("the endpoint does not answer: {error}"))?;
         if let Some(target) = self.target.aws() {
             return aws::test_result(target, &response);
         }
@@ -200,25 +203,29 @@ impl Endpoint {
             .header(CONTENT_TYPE, content_type)
             .header("umbel-id", id.to_string())
             .header(USER_AGENT, concat!("umbel/", env!("CARGO_PKG_VERSION")));
+
         if let Some(authorization) = &self.target.authorization {
             let name = self.target.authorization_header.as_deref();
             request = request.header(name.unwrap_or("authorization"), authorization.expose());
         }
         if let Some(key) = &self.key {
-            let (id, now) = (id.to_string(), self.host.now().seconds());
+            let id = id.to_string();
+            let now = self.host.now().seconds();
             for (name, value) in key.headers(&id, now, &body) {
                 request = request.header(name, value);
             }
         }
+
         let request = request.body(Full::new(body));
         request.map_err(|error| format!("cannot build the request: {error}"))
     }
 
     /// Returns a colon and the start of the response body, for a dead letter. Truncates the body
     /// where it appears to echo the credentials.
-    fn body_excerpt(&self, answer: &WebResponse) -> String {
-        let mut excerpt = String::from_utf8_lossy(&answer.body).trim().to_owned();
+    fn body_excerpt(&self, response: &WebResponse) -> String {
+        let mut excerpt = String::from_utf8_lossy(&response.body).trim().to_owned();
         excerpt.truncate(excerpt.floor_char_boundary(EXCERPT_BYTES_MAX));
+
         let session_token = self
             .target
             .aws()
@@ -229,9 +236,10 @@ impl Endpoint {
                 .rsplit(' ')
                 .next()
                 .unwrap_or_default();
-            let beginning = token.get(..6).unwrap_or(token);
-            excerpt.truncate(excerpt.find(beginning).unwrap_or(excerpt.len()));
+            let token_prefix = token.get(..6).unwrap_or(token);
+            excerpt.truncate(excerpt.find(token_prefix).unwrap_or(excerpt.len()));
         }
+
         if excerpt.is_empty() {
             excerpt
         } else {
@@ -255,19 +263,20 @@ impl Connection for Endpoint {
         &'a mut self,
         items: &'a mut [InFlightRecord],
     ) -> BoxFuture<'a, Result<(), SendError>> {
-        let count = self.target.aws().map_or(LANES, |_| AWS_LANES);
+        let lane_count = self.target.aws().map_or(LANES, |_| AWS_LANES);
         let mut lanes = BTreeMap::<u64, Lane<'_>>::new();
         for item in items {
             let mut hasher = DefaultHasher::new();
             item.ordering_key().hash(&mut hasher);
-            let lane = lanes.entry(hasher.finish() % count).or_default();
+            let lane = lanes.entry(hasher.finish() % lane_count).or_default();
             let resource = aws::resource_of(&item.record).map(str::to_owned);
             lane.entry(resource).or_default().push(item);
         }
+
         let this = &*self;
-        let sent = join_all(lanes.into_values().map(|lane| this.send_lane(lane)));
+        let sends = join_all(lanes.into_values().map(|lane| this.send_lane(lane)));
         Box::pin(async move {
-            let failures = sent.await.into_iter().flatten();
+            let failures = sends.await.into_iter().flatten();
             failures
                 .max_by_key(|failure| failure.retry_after)
                 .map_or(Ok(()), Err)

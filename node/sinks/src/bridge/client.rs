@@ -54,8 +54,8 @@ pub(super) enum ConnectError {
 
 impl From<ConnectError> for String {
     fn from(error: ConnectError) -> Self {
-        let (ConnectError::Rejected(why) | ConnectError::Unreachable(why)) = error;
-        why
+        let (ConnectError::Rejected(reason) | ConnectError::Unreachable(reason)) = error;
+        reason
     }
 }
 
@@ -98,14 +98,15 @@ impl Options<'_> {
             source,
             is_rejected: false,
         };
+
         let limits = match events.poll().await {
             Ok(Event::Connected(limits)) => limits,
             Ok(_) => {
-                let why = format!("{} did not answer with CONNACK", events.address);
-                return Err(ConnectError::Rejected(why));
+                let reason = format!("{} did not answer with CONNACK", events.address);
+                return Err(ConnectError::Rejected(reason));
             },
-            Err(why) if events.is_rejected => return Err(ConnectError::Rejected(why)),
-            Err(why) => return Err(ConnectError::Unreachable(why)),
+            Err(reason) if events.is_rejected => return Err(ConnectError::Rejected(reason)),
+            Err(reason) => return Err(ConnectError::Unreachable(reason)),
         };
         Ok(Link {
             client,
@@ -328,6 +329,7 @@ impl Event {
             },
             rumqttc::SubscribeReasonCode::Failure => SubscribeReasonCode::Failure,
         };
+
         match event {
             Incoming(rumqttc::Packet::ConnAck(_)) => Self::Connected(None),
             Incoming(rumqttc::Packet::SubAck(ack)) => {

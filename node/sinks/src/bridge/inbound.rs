@@ -64,8 +64,8 @@ const ROLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Receives messages whenever this node is the designated receiver. Never returns.
 pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
-    let turn = async |is_wanted: bool| {
-        while queue.host.runs_inbound_bridges() != is_wanted {
+    let wait_for_role = async |runs_bridges: bool| {
+        while queue.host.runs_inbound_bridges() != runs_bridges {
             sleep(ROLE_POLL_INTERVAL).await;
         }
     };
@@ -74,12 +74,13 @@ pub(crate) async fn receive(sink: &Name, queue: &Queue, seed: u64) {
         if !queue.host.runs_inbound_bridges() {
             queue.stats.set_receiving(None);
         }
-        turn(true).await;
-        let before = queue.stats.status().received;
+        wait_for_role(true).await;
+
+        let received_before = queue.stats.status().received;
         tokio::select! {
-            () = turn(false) => queue.stats.succeeded(Direction::In),
+            () = wait_for_role(false) => queue.stats.succeeded(Direction::In),
             Err(why) = Box::pin(session(sink, queue)) => {
-                if queue.stats.status().received > before {
+                if queue.stats.status().received > received_before {
                     failures = 0;
                 }
                 // The devices behind the bridge go offline only if the reconnect fails too.
@@ -136,17 +137,17 @@ async fn session(name: &Name, queue: &Queue) -> Result<Infallible, String> {
         has_siblings: AtomicBool::new(false),
         is_evicted: AtomicBool::new(false),
     };
-    let Err(why) = Box::pin(run_connections(name, queue, &first)).await;
+    let Err(error) = Box::pin(run_connections(name, queue, &first)).await;
     if !first.is_evicted.load(Ordering::Relaxed) {
-        return Err(why);
+        return Err(error);
     }
-    report_shared_connection(queue, &why);
+    report_shared_connection(queue, &error);
     Box::pin(run_connections(name, queue, &first)).await
 }
 
-fn report_shared_connection(queue: &Queue, why: &str) {
+fn report_shared_connection(queue: &Queue, reason: &str) {
     queue.stats.record_error(&format!(
-        "overlapping `in` filters share a connection, which can cause duplicates: {why}"
+        "overlapping `in` filters share a connection, which can cause duplicates: {reason}"
     ));
 }
 
@@ -160,8 +161,8 @@ fn plan_connections(
     if first.is_evicted.load(Ordering::Relaxed) {
         return vec![groups.concat()];
     }
-    let known = history.connections();
-    groups.resize(groups.len().max(known), Vec::new());
+    let previous_count = history.connections();
+    groups.resize(groups.len().max(previous_count), Vec::new());
     groups
 }
 
@@ -192,16 +193,17 @@ async fn run_connections(
     let history_key = format!("bridge/{name}");
     let mut history = load_filters(queue, &history_key).await;
     let mut groups = plan_connections(&target, &history, first);
+
     let link = connect("in".to_owned()).await?;
     let mut links = vec![link];
     while links.len() < groups.len() {
         let role = format!("in-{}", links.len() + 1);
         match connect(role).await {
             Ok(link) => links.push(link),
-            Err(ConnectError::Unreachable(why)) => return Err(why),
+            Err(ConnectError::Unreachable(reason)) => return Err(reason),
             // The broker may allow only one client ID. Duplicates are better than no messages.
-            Err(ConnectError::Rejected(why)) => {
-                report_shared_connection(queue, &why);
+            Err(ConnectError::Rejected(reason)) => {
+                report_shared_connection(queue, &reason);
                 let shared = groups.split_off(links.len() - 1).concat();
                 groups.push(shared);
             },
@@ -250,9 +252,9 @@ impl Session<'_> {
                 .subscribe(self.filters.iter().map(Filter::as_str), &replay)?;
         }
 
-        let mut known = self.history.filters(self.index);
-        known.extend(self.target.inbound.iter().map(|mapping| &mapping.filter));
-        for filter in known {
+        let mut known_filters = self.history.filters(self.index);
+        known_filters.extend(self.target.inbound.iter().map(|mapping| &mapping.filter));
+        for filter in known_filters {
             // The persistent session may still have it.
             if !self.filters.contains(filter) {
                 self.client.unsubscribe(filter.as_str())?;
@@ -275,10 +277,10 @@ impl Session<'_> {
 
         // Use two loops, so that a completed publish does not cancel the event loop in the middle of a
         // packet.
-        let (arrived, arrivals) = mpsc::channel(IN_FLIGHT_MAX.into());
+        let (sender, receiver) = mpsc::channel(IN_FLIGHT_MAX.into());
         tokio::select! {
-            ended = Box::pin(self.read(events, arrived)) => ended,
-            ended = Box::pin(self.publish_all(arrivals)) => ended,
+            ended = Box::pin(self.read(events, sender)) => ended,
+            ended = Box::pin(self.publish_all(receiver)) => ended,
             ended = Box::pin(self.store_history()) => ended,
         }
     }
@@ -292,7 +294,7 @@ impl Session<'_> {
     async fn read(
         &self,
         mut events: Events,
-        arrived: mpsc::Sender<Publish>,
+        sender: mpsc::Sender<Publish>,
     ) -> Result<Infallible, String> {
         let mut retained = RetainedTopics::new(self.target);
         loop {
@@ -302,6 +304,7 @@ impl Session<'_> {
                     first.is_evicted.store(true, Ordering::Relaxed);
                 }
             })?;
+
             if let Event::Received(mut packet) = event {
                 self.discard_if_too_large(&mut packet);
                 let is_repeated = match retained.classify(&mut packet) {
@@ -315,7 +318,7 @@ impl Session<'_> {
                     packet.topic = Bytes::new();
                     self.queue.stats.skipped(1);
                 }
-                arrived
+                sender
                     .send(*packet)
                     .await
                     .map_err(|error| error.to_string())?;
@@ -364,8 +367,8 @@ impl Session<'_> {
             if !matches!(code, SubscribeReasonCode::Success(_)) && !rejected.contains(filter) {
                 rejected.push(filter.clone());
                 let filter = filter.as_str();
-                let why = format!("{address} refuses the subscription to `{filter}`: {code:?}");
-                self.queue.stats.failed(Direction::In, &why);
+                let reason = format!("{address} refuses the subscription to `{filter}`: {code:?}");
+                self.queue.stats.failed(Direction::In, &reason);
             }
         }
 
@@ -382,10 +385,10 @@ impl Session<'_> {
 
     async fn publish_all(
         &self,
-        mut arrivals: mpsc::Receiver<Publish>,
+        mut packets: mpsc::Receiver<Publish>,
     ) -> Result<Infallible, String> {
-        let arrivals = stream::poll_fn(|context| arrivals.poll_recv(context));
-        let published = arrivals.map(|packet| self.publish(packet));
+        let packets = stream::poll_fn(|context| packets.poll_recv(context));
+        let published = packets.map(|packet| self.publish(packet));
         let mut published = pin!(published.buffered(IN_FLIGHT_MAX.into()));
         while let Some(packet) = published.next().await {
             if !self.client.acknowledge(&packet?) {
@@ -408,6 +411,7 @@ impl Session<'_> {
             stats.skipped(1);
             return Ok(packet);
         };
+
         // Shadow requests queue at the shard owner. Many concurrent ones would time out, be applied
         // anyway, and be redelivered.
         let device = device_scope(&message.topic).filter(|_| message.topic.starts_with('$'));
@@ -415,13 +419,14 @@ impl Session<'_> {
             self.lanes
                 .get(usize::from(ShardId::for_key(device.as_str(), LANES).0))
         });
-        let _turn = match lane {
+        let _guard = match lane {
             Some(lane) => Some(lane.lock().await),
             None => None,
         };
-        if let Some(why) = self.failure.get() {
-            return Err(why.clone());
+        if let Some(reason) = self.failure.get() {
+            return Err(reason.clone());
         }
+
         let mut publishing = self.queue.host.publish(message);
         let result = loop {
             match tokio::time::timeout(DELAY_REPORT_INTERVAL, &mut publishing).await {
@@ -431,15 +436,16 @@ impl Session<'_> {
                 ),
             }
         };
+
         match result {
             Ok(()) => stats.received(),
-            Err(BridgePublishError::Refused(why) | BridgePublishError::Busy(why)) => {
+            Err(BridgePublishError::Refused(reason) | BridgePublishError::Busy(reason)) => {
                 stats.lost(LossReason::InboundRefused, 1);
-                stats.record_error(&format!("an inbound message was rejected: {why}"));
+                stats.record_error(&format!("an inbound message was rejected: {reason}"));
             },
-            Err(BridgePublishError::Unavailable(why)) => {
-                let why = || format!("an inbound message is delayed: {why}");
-                return Err(self.failure.get_or_init(why).clone());
+            Err(BridgePublishError::Unavailable(reason)) => {
+                let reason = || format!("an inbound message is delayed: {reason}");
+                return Err(self.failure.get_or_init(reason).clone());
             },
         }
         Ok(packet)
@@ -449,20 +455,22 @@ impl Session<'_> {
     /// no mapping.
     fn message(&self, packet: &Publish) -> Option<Message> {
         let topic = Mapping::apply(&self.target.inbound, str::from_utf8(&packet.topic).ok()?)?;
-        let said = packet.properties.clone().unwrap_or_default();
+        let incoming = packet.properties.clone().unwrap_or_default();
         let is_ours = |(name, value): &(String, String)| name == VIA && value == self.cluster;
-        if said.user_properties.iter().any(is_ours) {
+        if incoming.user_properties.iter().any(is_ours) {
             return None;
         }
+
         let now = self.queue.host.now();
-        let life = said.message_expiry_interval.map(u64::from);
+        let ttl = incoming.message_expiry_interval.map(u64::from);
         let properties = Properties {
-            payload_is_utf8: said.payload_format_indicator.map(|format| format == 1),
-            content_type: said.content_type,
-            response_topic: said.response_topic,
-            correlation_data: said.correlation_data,
-            user: said.user_properties,
+            payload_is_utf8: incoming.payload_format_indicator.map(|format| format == 1),
+            content_type: incoming.content_type,
+            response_topic: incoming.response_topic,
+            correlation_data: incoming.correlation_data,
+            user: incoming.user_properties,
         };
+
         let qos = if packet.qos == QoS::AtMostOnce {
             Qos::AtMostOnce
         } else {
@@ -471,7 +479,7 @@ impl Session<'_> {
         Some(Message {
             retain: packet.retain && !topic.starts_with('$'),
             publisher: self.publisher.clone(),
-            expires_at: life.map(|seconds| now + Duration::from_secs(seconds)),
+            expires_at: ttl.map(|seconds| now + Duration::from_secs(seconds)),
             properties: (properties != Properties::default()).then(|| Box::new(properties)),
             ..Message::from_cluster(topic, packet.payload.clone(), qos, now)
         })

@@ -100,10 +100,11 @@ impl Outbound {
         };
         let topic =
             Mapping::apply(&self.target.outbound, &message.topic).ok_or(Outcome::Skipped)?;
-        let left = message.expires_at.map(|at| at.since(self.host.now()));
-        if left.is_some_and(|left| left.is_zero()) {
+        let ttl = message.expires_at.map(|at| at.since(self.host.now()));
+        if ttl.is_some_and(|ttl| ttl.is_zero()) {
             return Err(Outcome::Skipped);
         }
+
         let mut forwarded = message.properties.as_deref().cloned().unwrap_or_default();
         forwarded.user.push((VIA.to_owned(), self.cluster.clone()));
         if record.id.is_logged() {
@@ -116,15 +117,16 @@ impl Outbound {
                 .user
                 .push(("umbel-late".to_owned(), "true".to_owned()));
         }
-        let seconds = |left: Duration| {
-            left.as_millis()
+
+        let seconds = |ttl: Duration| {
+            ttl.as_millis()
                 .div_ceil(1000)
                 .try_into()
                 .unwrap_or(u32::MAX)
         };
         let properties = PublishProperties {
             payload_format_indicator: forwarded.payload_is_utf8.map(u8::from),
-            message_expiry_interval: left.map(seconds),
+            message_expiry_interval: ttl.map(seconds),
             response_topic: forwarded.response_topic,
             correlation_data: forwarded.correlation_data,
             user_properties: forwarded.user,
@@ -142,11 +144,13 @@ impl Outbound {
                 Some(properties),
             )
         };
-        let (bytes, max) = (packet.size(), self.packet_bytes_max);
+
+        let bytes = packet.size();
+        let max = self.packet_bytes_max;
         if bytes > max {
-            let why =
+            let reason =
                 format!("the broker accepts at most {max} bytes, but the message has {bytes}");
-            return Err(Outcome::Refused(why));
+            return Err(Outcome::Refused(reason));
         }
         Ok(packet)
     }
@@ -180,10 +184,10 @@ impl Outbound {
                 window.pop_front();
             }
             while let Some(item) = items.next_if(|next| {
-                let is_plain = |(_, first): &(_, &mut InFlightRecord)| {
+                let has_no_failures = |(_, first): &(_, &mut InFlightRecord)| {
                     first.failures == 0 && next.failures == 0
                 };
-                window.len() < self.window && window.front().is_none_or(is_plain)
+                window.len() < self.window && window.front().is_none_or(has_no_failures)
             }) {
                 if self.enqueue(item)? {
                     window.push_back((None, item));
@@ -192,12 +196,13 @@ impl Outbound {
             if window.is_empty() {
                 return Ok(());
             }
+
             let event = timeout(ACK_TIMEOUT, self.events.poll()).await;
             let event =
-                event.map_err(|_late| format!("{} does not answer", self.target.address))??;
+                event.map_err(|_elapsed| format!("{} does not answer", self.target.address))??;
             if let Event::Sent(id) = event {
-                if let Some((unsent, _)) = window.iter_mut().find(|(id, _)| id.is_none()) {
-                    *unsent = Some(id);
+                if let Some((id_slot, _)) = window.iter_mut().find(|(id, _)| id.is_none()) {
+                    *id_slot = Some(id);
                 }
             } else if let Event::Acknowledged(packet_id, reason) = event
                 && let Some((_, item)) = window.iter_mut().find(|(id, _)| *id == Some(packet_id))
@@ -208,26 +213,26 @@ impl Outbound {
     }
 
     fn outcome(&self, reason: PubAckReason) -> Result<Outcome, String> {
-        let why = format!("{} answered {reason:?}", self.target.address);
+        let detail = format!("{} answered {reason:?}", self.target.address);
         match ErrorClass::from_mqtt(reason) {
             None => Ok(Outcome::Delivered),
-            Some(ErrorClass::DeadLetter) => Ok(Outcome::Refused(why)),
-            Some(ErrorClass::Suspect | ErrorClass::RetryLater) => Err(why),
+            Some(ErrorClass::DeadLetter) => Ok(Outcome::Refused(detail)),
+            Some(ErrorClass::Suspect | ErrorClass::RetryLater) => Err(detail),
         }
     }
 
     async fn send_all(&mut self, items: &mut [InFlightRecord]) -> Result<(), SendError> {
         let mut window = Window::new();
-        let Err(why) = self.send_windowed(items, &mut window).await else {
+        let Err(error) = self.send_windowed(items, &mut window).await else {
             return Ok(());
         };
         // Any of them may be the cause, so each is retried alone.
         for (_, item) in window {
             if item.outcome.is_none() {
-                item.record_failure(&why, ATTEMPTS);
+                item.record_failure(&error, ATTEMPTS);
             }
         }
-        Err(why.into())
+        Err(error.into())
     }
 }
 

@@ -58,9 +58,9 @@ pub(crate) async fn log_in(
     tls: Option<ClientConfig>,
 ) -> Result<(Client, AbortOnDropHandle<()>), String> {
     let address = &target.address;
-    let opened = timeout(CONNECT_TIMEOUT, Box::pin(open(target, tls))).await;
-    let opened = opened.map_err(|_late| format!("Postgres at {address} does not answer"))?;
-    opened.map_err(|error| {
+    let result = timeout(CONNECT_TIMEOUT, Box::pin(open(target, tls))).await;
+    let result = result.map_err(|_elapsed| format!("Postgres at {address} does not answer"))?;
+    result.map_err(|error| {
         format!(
             "no connection to Postgres at {address}: {}",
             explain(&error)
@@ -75,24 +75,26 @@ impl Database {
         tls: Option<ClientConfig>,
         queue: Arc<Queue>,
     ) -> Result<Self, String> {
-        let (client, socket) = log_in(&target, tls).await?;
+        let (client, connection_task) = log_in(&target, tls).await?;
         let mut database = Self {
             tables: Tables::for_target(&target),
             target,
             queue,
             client,
-            socket,
+            socket: connection_task,
             partitions: None,
             devices: NameTable::new("devices"),
             metrics: NameTable::new("metrics"),
             upkeep_at: Instant::now(),
         };
-        let prepared = timeout(BATCH_TIMEOUT, Box::pin(database.prepare())).await;
-        let prepared = prepared.unwrap_or_else(|_late| Err("no answer in time".to_owned()));
+
+        let result = timeout(BATCH_TIMEOUT, Box::pin(database.prepare())).await;
+        let result = result.unwrap_or_else(|_elapsed| Err("no answer in time".to_owned()));
         let schema = &database.target.schema;
-        prepared.map_err(|why| {
-            format!("the tables in the schema `{schema}` cannot be created: {why}")
+        result.map_err(|error| {
+            format!("the tables in the schema `{schema}` cannot be created: {error}")
         })?;
+
         Box::pin(database.maintain()).await;
         Ok(database)
     }
@@ -100,14 +102,15 @@ impl Database {
     async fn prepare(&mut self) -> Result<(), String> {
         match self.tables.migrate(&self.client).await? {
             schema::Storage::Partitions => {
-                let found = Partitions::find(&self.client, &self.tables, self.queue.host.now());
-                self.partitions = Some(found.await.map_err(|error| explain(&error))?);
+                let partitions =
+                    Partitions::find(&self.client, &self.tables, self.queue.host.now());
+                self.partitions = Some(partitions.await.map_err(|error| explain(&error))?);
             },
             schema::Storage::Hypertable => {
-                if let Err(why) = self.tables.set_policies(&self.client, &self.target).await {
+                if let Err(reason) = self.tables.set_policies(&self.client, &self.target).await {
                     self.queue
                         .stats
-                        .record_error(&format!("TimescaleDB did not accept a policy: {why}"));
+                        .record_error(&format!("TimescaleDB did not accept a policy: {reason}"));
                 }
             },
             schema::Storage::Foreign => {},
@@ -119,8 +122,9 @@ impl Database {
     /// must not delay inserts, so a failure is only reported and retried in an hour.
     async fn maintain(&mut self) {
         self.upkeep_at = Instant::now() + MAINTENANCE_INTERVAL;
-        let (now, retention) = (self.queue.host.now(), self.target.retention);
-        let done = timeout(BATCH_TIMEOUT, async {
+        let now = self.queue.host.now();
+        let retention = self.target.retention;
+        let maintenance = timeout(BATCH_TIMEOUT, async {
             if let Some(partitions) = &mut self.partitions {
                 partitions
                     .maintain(&self.client, &self.tables, now, retention)
@@ -131,13 +135,14 @@ impl Database {
                 None => Ok(()),
             }
         });
-        let why = match Box::pin(done).await {
+
+        let reason = match Box::pin(maintenance).await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => explain(&error),
-            Err(_late) => "no answer in time".to_owned(),
+            Err(_elapsed) => "no answer in time".to_owned(),
         };
         self.queue.stats.record_error(&format!(
-            "partitions or the retention are not up to date: {why}"
+            "partitions or the retention are not up to date: {reason}"
         ));
     }
 
@@ -146,18 +151,20 @@ impl Database {
         let Body::Report(report, topic) = &item.record.body else {
             return Some(Outcome::Skipped);
         };
+
         let now = self.queue.host.now();
         if report.at > now + AHEAD_MAX {
-            let why = format!(
+            let reason = format!(
                 "its time is {}, more than two days ahead",
                 report.at.rfc3339()
             );
-            return Some(Outcome::Refused(why));
+            return Some(Outcome::Refused(reason));
         }
+
         let is_expired = self
             .target
             .retention
-            .is_some_and(|kept| now.since(report.at) > kept);
+            .is_some_and(|retention| now.since(report.at) > retention);
         let ids = self.target.ids.as_ref();
         let is_unknown = ids
             .is_some_and(|ids| f2::points(report, topic, item.record.ids.as_ref(), ids).is_empty());
@@ -169,10 +176,11 @@ impl Database {
         for item in items.iter_mut() {
             item.outcome = self.precheck(item);
         }
+
         let mut parts = vec![items];
         while let Some(part) = parts.pop() {
-            let written = timeout(BATCH_TIMEOUT, Box::pin(self.write(part))).await;
-            let outcome = match written.map_err(|_late| "Postgres does not answer".to_owned())? {
+            let result = timeout(BATCH_TIMEOUT, Box::pin(self.write(part))).await;
+            let outcome = match result.map_err(|_elapsed| "Postgres does not answer".to_owned())? {
                 Ok(()) => Outcome::Delivered,
                 Err(error)
                     if part.len() == 1 && classify_error(&error) == ErrorClass::DeadLetter =>
@@ -182,11 +190,11 @@ impl Database {
                 Err(error)
                     if part.len() == 1 || classify_error(&error) == ErrorClass::RetryLater =>
                 {
-                    let why = explain(&error);
+                    let reason = explain(&error);
                     if let ([item], ErrorClass::Suspect) = (part, classify_error(&error)) {
-                        item.record_failure(&why, ATTEMPTS);
+                        item.record_failure(&reason, ATTEMPTS);
                     }
-                    return Err(format!("Postgres did not accept the rows: {why}"));
+                    return Err(format!("Postgres did not accept the rows: {reason}"));
                 },
                 Err(_) => {
                     let (earlier, later) = part.split_at_mut(part.len() / 2);
@@ -249,15 +257,16 @@ async fn open(
     if let Some(password) = &target.password {
         config.password(password.expose());
     }
+
     // The next request on the client reports the connection error.
-    let (client, socket) = if let Some(tls) = tls {
-        let (client, socket) = Box::pin(config.connect(MakeRustlsConnect::new(tls))).await?;
-        (client, tokio::spawn(async { drop(socket.await) }))
+    let (client, connection) = if let Some(tls) = tls {
+        let (client, connection) = Box::pin(config.connect(MakeRustlsConnect::new(tls))).await?;
+        (client, tokio::spawn(async { drop(connection.await) }))
     } else {
-        let (client, socket) = Box::pin(config.connect(NoTls)).await?;
-        (client, tokio::spawn(async { drop(socket.await) }))
+        let (client, connection) = Box::pin(config.connect(NoTls)).await?;
+        (client, tokio::spawn(async { drop(connection.await) }))
     };
-    Ok((client, AbortOnDropHandle::new(socket)))
+    Ok((client, AbortOnDropHandle::new(connection)))
 }
 
 /// Classifies an error. A check violation without a constraint name means that the partition was
@@ -275,7 +284,7 @@ fn classify_error(error: &Error) -> ErrorClass {
 /// a sink does not imply permission to view devices.
 fn explain(error: &Error) -> String {
     match (error.as_db_error(), std::error::Error::source(error)) {
-        (Some(said), _) => format!("{} ({})", said.message(), said.code().code()),
+        (Some(db_error), _) => format!("{} ({})", db_error.message(), db_error.code().code()),
         (None, Some(cause)) => format!("{error}: {cause}"),
         (None, None) => error.to_string(),
     }

@@ -36,13 +36,14 @@ impl NameTable {
         if names.is_empty() {
             return Ok(());
         }
+
         // Insert in sorted order to avoid deadlocks between nodes.
         let insert = format!(
             "INSERT INTO {table} (name) SELECT new.name FROM unnest($1) AS new (name) ORDER BY new.name ON CONFLICT DO NOTHING"
         );
-        let new = Vec::from_iter(&names);
+        let new_names = Vec::from_iter(&names);
         client
-            .execute_typed(&insert, &[(&new, Type::TEXT_ARRAY)])
+            .execute_typed(&insert, &[(&new_names, Type::TEXT_ARRAY)])
             .await?;
         self.select(client, &table, &names).await
     }
@@ -53,10 +54,8 @@ impl NameTable {
         table: &str,
         names: &BTreeSet<&str>,
     ) -> Result<(), Error> {
-        let (select, names) = (
-            format!("SELECT name, id FROM {table} WHERE name = ANY ($1)"),
-            Vec::from_iter(names),
-        );
+        let select = format!("SELECT name, id FROM {table} WHERE name = ANY ($1)");
+        let names = Vec::from_iter(names);
         for row in client
             .query_typed(&select, &[(&names, Type::TEXT_ARRAY)])
             .await?

@@ -34,28 +34,28 @@ impl Partitions {
         tables: &Tables,
         now: Timestamp,
     ) -> Result<Self, Error> {
-        let mut found = Self::default();
+        let mut partitions = Self::default();
         client.batch_execute(&format!("BEGIN; {LOCK}")).await?;
-        if let Some(first) = found.reload(client, tables).await? {
-            found.first = first;
+
+        if let Some(first) = partitions.reload(client, tables).await? {
+            partitions.first = first;
         } else {
-            let usual = day(now).saturating_sub(DAYS_BACK);
-            found.first = found
+            let default_first = day(now).saturating_sub(DAYS_BACK);
+            partitions.first = partitions
                 .days
                 .first()
-                .map_or(usual, |oldest| usual.min(*oldest));
-            let (before, table, end) = (
-                found.catch_all_name(tables),
-                tables.readings(),
-                start(found.first),
-            );
+                .map_or(default_first, |oldest| default_first.min(*oldest));
+            let catch_all = partitions.catch_all_name(tables);
+            let table = tables.readings();
+            let end = start(partitions.first);
             let statement = format!(
-                "CREATE TABLE {before} PARTITION OF {table} FOR VALUES FROM (MINVALUE) TO ('{end}')"
+                "CREATE TABLE {catch_all} PARTITION OF {table} FOR VALUES FROM (MINVALUE) TO ('{end}')"
             );
             client.batch_execute(&statement).await?;
         }
+
         client.batch_execute("COMMIT").await?;
-        Ok(found)
+        Ok(partitions)
     }
 
     /// Creates the partitions for today and tomorrow, and deletes expired data.
@@ -70,25 +70,26 @@ impl Partitions {
         self.reload(client, tables).await?;
         self.ensure(client, tables, BTreeSet::from([today, today + 1]))
             .await?;
+
         let Some(retention) = retention else {
             return Ok(());
         };
-        let kept_from = today.saturating_sub(retention.as_secs().div_ceil(DAY_MILLIS / 1000));
-        let kept = self.days.split_off(&kept_from);
-        for day in std::mem::replace(&mut self.days, kept) {
+        let first_retained_day =
+            today.saturating_sub(retention.as_secs().div_ceil(DAY_MILLIS / 1000));
+        let retained = self.days.split_off(&first_retained_day);
+        for day in std::mem::replace(&mut self.days, retained) {
             let partition = tables.partition(&digits(day));
             client
                 .batch_execute(&format!("{LOCK}; DROP TABLE IF EXISTS {partition}"))
                 .await?;
         }
-        let (before, time, start) = (
-            self.catch_all_name(tables),
-            tables.time_column(),
-            start(kept_from),
-        );
+
+        let catch_all = self.catch_all_name(tables);
+        let time = tables.time_column();
+        let start = start(first_retained_day);
         client
             .batch_execute(&format!(
-                "{LOCK}; DELETE FROM {before} WHERE \"{time}\" < '{start}'"
+                "{LOCK}; DELETE FROM {catch_all} WHERE \"{time}\" < '{start}'"
             ))
             .await
     }
@@ -108,8 +109,11 @@ impl Partitions {
             if day < self.first || self.days.contains(&day) {
                 continue;
             }
-            let (partition, table) = (tables.partition(&digits(day)), tables.readings());
-            let (from, to) = (start(day), start(day + 1));
+
+            let partition = tables.partition(&digits(day));
+            let table = tables.readings();
+            let from = start(day);
+            let to = start(day + 1);
             // Statements that are sent together are one transaction. `PARTITION OF` would wait for every reader, such as a dump.
             let statements = format!(
                 "{LOCK}; DO $$ BEGIN CREATE TABLE {partition} (LIKE {table} INCLUDING DEFAULTS INCLUDING CONSTRAINTS); \
@@ -128,7 +132,9 @@ impl Partitions {
         let rows = client
             .query_typed(query, &[(&tables.readings(), Type::TEXT)])
             .await?;
-        let (prefix, mut first) = (format!("{}_", tables.name), None);
+
+        let prefix = format!("{}_", tables.name);
+        let mut first = None;
         self.days.clear();
         for row in rows {
             let suffix = row
@@ -156,6 +162,8 @@ fn digits(day: u64) -> String {
 }
 
 fn parse(digits: &str) -> Option<u64> {
-    let (year, month, rest) = (digits.get(..4)?, digits.get(4..6)?, digits.get(6..)?);
+    let year = digits.get(..4)?;
+    let month = digits.get(4..6)?;
+    let rest = digits.get(6..)?;
     Timestamp::parse(&format!("{year}-{month}-{rest}T{:02}:00:00Z", 0)).map(day)
 }

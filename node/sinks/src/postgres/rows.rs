@@ -40,8 +40,10 @@ impl Database {
                 reports.push((report, topic, record));
             }
         }
+
         if self.target.ids.is_none() {
-            let (client, schema) = (&self.client, &self.tables.schema);
+            let client = &self.client;
+            let schema = &self.tables.schema;
             let (mut devices, mut metrics) = <(BTreeSet<_>, BTreeSet<_>)>::default();
             for (report, ..) in &reports {
                 devices.insert(report.device.as_str());
@@ -51,6 +53,7 @@ impl Database {
             self.metrics.resolve(client, schema, metrics).await?;
             self.write_events(&reports).await?;
         }
+
         let rows = self.rows(&reports);
         if let Some(partitions) = &mut self.partitions {
             let days = rows
@@ -67,8 +70,8 @@ impl Database {
         for (report, topic, record) in reports {
             // A device that drains its queue delivers many reports in one millisecond. Keep them
             // from overwriting each other.
-            let is_stamped_here = report.at == report.received_at && self.target.ids.is_none();
-            let micros = if is_stamped_here {
+            let uses_receive_time = report.at == report.received_at && self.target.ids.is_none();
+            let micros = if uses_receive_time {
                 record.id.sequence() % 1000
             } else {
                 0
@@ -79,6 +82,7 @@ impl Database {
                     (value, record.is_late),
                 );
             };
+
             if let Some(ids) = &self.target.ids {
                 f2::points(report, topic, record.ids.as_ref(), ids)
                     .into_iter()
@@ -98,6 +102,7 @@ impl Database {
         if rows.is_empty() {
             return Ok(());
         }
+
         let times: Vec<_> = rows
             .keys()
             .map(|(.., (at, micros))| time(*at) + Duration::from_micros(*micros))
@@ -110,6 +115,7 @@ impl Database {
             (&metrics, Type::INT4_ARRAY),
             (&values, Type::FLOAT8_ARRAY),
         ];
+
         let table = self.tables.readings();
         let statement = if self.target.ids.is_some() {
             format!(
@@ -132,9 +138,12 @@ impl Database {
     }
 
     async fn write_events(&self, reports: &[ReportRef<'_>]) -> Result<(), Error> {
-        let (mut ids, mut times, mut late) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut times = Vec::new();
+        let mut late = Vec::new();
         let [mut devices, mut streams] = <[Vec<&str>; 2]>::default();
-        let (mut kinds, mut data) = (Vec::new(), Vec::new());
+        let mut kinds = Vec::new();
+        let mut data = Vec::new();
         for (report, _, record) in reports {
             if let Some(event) = &report.event {
                 ids.push(record.id.to_string());
@@ -149,6 +158,7 @@ impl Database {
         if ids.is_empty() {
             return Ok(());
         }
+
         let statement = format!(
             "INSERT INTO {}.events (id, time, device, stream, kind, data, late) \
              SELECT * FROM unnest($1, $2, $3, $4, $5, $6::jsonb[], $7) ON CONFLICT DO NOTHING",
@@ -176,11 +186,12 @@ fn time(at: Timestamp) -> SystemTime {
 
 /// Replaces the escapes that `jsonb` rejects, NUL and unpaired surrogates, with U+FFFD.
 fn for_jsonb(json: &str) -> String {
-    let unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
-    let (mut clean, mut rest) = (String::with_capacity(json.len()), json);
-    while let Some(at) = rest.find('\\') {
-        let (before, escape) = rest.split_at(at);
-        let (length, is_valid) = match (unit(escape), escape.get(6..).and_then(unit)) {
+    let code_unit = |text: &str| u16::from_str_radix(text.strip_prefix("\\u")?.get(..4)?, 16).ok();
+    let mut clean = String::with_capacity(json.len());
+    let mut rest = json;
+    while let Some(index) = rest.find('\\') {
+        let (before, escape) = rest.split_at(index);
+        let (length, is_valid) = match (code_unit(escape), escape.get(6..).and_then(code_unit)) {
             (Some(0xD800..=0xDBFF), Some(0xDC00..=0xDFFF)) => (12, true),
             (Some(0 | 0xD800..=0xDFFF), _) => (6, false),
             _ => (2, true),

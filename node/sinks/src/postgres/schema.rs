@@ -62,24 +62,25 @@ impl Tables {
 
     /// Applies the missing migrations atomically. Needs no `CREATE` privilege if none is missing.
     pub(super) async fn migrate(&self, client: &Client) -> Result<Storage, String> {
-        let explained = |error| explain(&error);
-        let steps = if self.is_f2 {
+        let to_message = |error| explain(&error);
+        let migrations = if self.is_f2 {
             F2_MIGRATIONS
         } else {
             UMBEL_MIGRATIONS
         };
+
         client
             .batch_execute(&format!("BEGIN; {LOCK}"))
             .await
-            .map_err(explained)?;
-        let (version, storage) = match self.stored(client).await.map_err(explained)? {
+            .map_err(to_message)?;
+        let (version, storage) = match self.stored(client).await.map_err(to_message)? {
             Some(stored) => stored,
             None if !self
                 .table_exists(client, self.name)
                 .await
-                .map_err(explained)? =>
+                .map_err(to_message)? =>
             {
-                let has_timescale = timescale(client).await.map_err(explained)?.is_some();
+                let has_timescale = timescale(client).await.map_err(to_message)?.is_some();
                 (
                     0,
                     if has_timescale {
@@ -89,7 +90,7 @@ impl Tables {
                     },
                 )
             },
-            None if self.is_f2 => (steps.len(), Storage::Foreign),
+            None if self.is_f2 => (migrations.len(), Storage::Foreign),
             None => {
                 return Err(format!(
                     "its table `{}` was not created by Umbel: choose another `schema`",
@@ -97,12 +98,16 @@ impl Tables {
                 ));
             },
         };
+
         // Migrations only add, so this release can use the tables of a later one.
-        if let Some(missing) = steps.get(version..).filter(|missing| !missing.is_empty()) {
-            let taken = self.apply_migrations(client, (version, missing), storage);
-            taken.await.map_err(explained)?;
+        if let Some(missing) = migrations
+            .get(version..)
+            .filter(|missing| !missing.is_empty())
+        {
+            let migration = self.apply_migrations(client, (version, missing), storage);
+            migration.await.map_err(to_message)?;
         }
-        client.batch_execute("COMMIT").await.map_err(explained)?;
+        client.batch_execute("COMMIT").await.map_err(to_message)?;
         Ok(storage)
     }
 
@@ -117,7 +122,8 @@ impl Tables {
         let row = client
             .query_typed_opt(&query, &[(&self.name, Type::TEXT)])
             .await?;
-        let read = |row: Row| {
+
+        let parse_row = |row: Row| {
             let version = row.try_get::<_, i32>(0)?.try_into().unwrap_or_default();
             let storage = if row.try_get(1)? {
                 Storage::Hypertable
@@ -126,7 +132,7 @@ impl Tables {
             };
             Ok((version, storage))
         };
-        row.map(read).transpose()
+        row.map(parse_row).transpose()
     }
 
     async fn table_exists(&self, client: &Client, table: &str) -> Result<bool, Error> {
@@ -134,20 +140,23 @@ impl Tables {
         // cache.
         let query = "SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2";
         let schema = self.schema.trim_matches('"');
-        let found = client
+        let rows = client
             .query_typed(query, &[(&schema, Type::TEXT), (&table, Type::TEXT)])
             .await?;
-        Ok(!found.is_empty())
+        Ok(!rows.is_empty())
     }
 
     async fn apply_migrations(
         &self,
         client: &Client,
-        (version, steps): (usize, &[&str]),
+        (version, migrations): (usize, &[&str]),
         storage: Storage,
     ) -> Result<(), Error> {
-        let (schema, name, time) = (&self.schema, self.name, self.time_column());
+        let schema = &self.schema;
+        let name = self.name;
+        let time = self.time_column();
         let mut statements = Vec::new();
+
         // `IF NOT EXISTS` needs the privilege to create schemas even if the schema exists.
         let query = "SELECT FROM pg_namespace WHERE nspname = $1";
         if client
@@ -161,27 +170,30 @@ impl Tables {
             "CREATE TABLE IF NOT EXISTS {schema}.umbel_migrations \
              (name text PRIMARY KEY, version integer NOT NULL, hypertable boolean NOT NULL, policies text NOT NULL DEFAULT '')"
         ));
+
         let is_hypertable = storage == Storage::Hypertable;
         let partitioning = if is_hypertable {
             String::new()
         } else {
             format!("PARTITION BY RANGE (\"{time}\")")
         };
-        let filled = |step: &&str| {
-            step.replace("{schema}", schema)
+        let render = |migration: &&str| {
+            migration
+                .replace("{schema}", schema)
                 .replace("{partitioning}", &partitioning)
         };
-        statements.extend(steps.iter().map(filled));
+        statements.extend(migrations.iter().map(render));
         if is_hypertable && version == 0 {
             let extension = timescale(client).await?.unwrap_or_default();
             statements.push(format!(
                 "SELECT {extension}.create_hypertable('{schema}.{name}', '{time}', chunk_time_interval => INTERVAL '1 day')"
             ));
         }
+
         statements.push(format!(
             "INSERT INTO {schema}.umbel_migrations VALUES ('{name}', {}, {is_hypertable}) \
              ON CONFLICT (name) DO UPDATE SET version = excluded.version",
-            version + steps.len()
+            version + migrations.len()
         ));
         client.batch_execute(&statements.join(";\n")).await
     }
@@ -193,26 +205,31 @@ impl Tables {
         client: &Client,
         target: &Postgres,
     ) -> Result<(), String> {
-        let explained = |error| explain(&error);
-        let (schema, name, table) = (&self.schema, self.name, self.readings());
+        let to_message = |error| explain(&error);
+        let schema = &self.schema;
+        let name = self.name;
+        let table = self.readings();
         let interval = |span: Duration| format!("INTERVAL '{} seconds'", span.as_secs());
-        let (keep, compress) = (
-            target.retention.map_or(0, |span| span.as_secs()),
-            target.compress_after,
+        let retention_seconds = target.retention.map_or(0, |span| span.as_secs());
+        let compress_after = target.compress_after;
+        let desired = format!(
+            "retention {retention_seconds}, compression {}",
+            compress_after.as_secs()
         );
-        let wanted = format!("retention {keep}, compression {}", compress.as_secs());
+
         let query = format!("SELECT policies FROM {schema}.umbel_migrations WHERE name = '{name}'");
-        let before = client
+        let stored = client
             .query_typed_one(&query, &[])
             .await
-            .map_err(explained)?;
-        let before: String = before.try_get(0).map_err(explained)?;
-        if before == wanted {
+            .map_err(to_message)?;
+        let stored: String = stored.try_get(0).map_err(to_message)?;
+        if stored == desired {
             return Ok(());
         }
+
         let extension = timescale(client)
             .await
-            .map_err(explained)?
+            .map_err(to_message)?
             .unwrap_or_default();
         let policy = |kind: &str, after: Option<Duration>| {
             let add = after.map(|after| {
@@ -225,32 +242,33 @@ impl Tables {
             format!("SELECT {extension}.remove_{kind}_policy('{table}', if_exists => true); {add}")
         };
         let mut statements = vec![policy("retention", target.retention)];
+
         // These settings cannot be repeated once a chunk is compressed.
-        if before.is_empty() {
-            let (series, time) = (
-                if self.is_f2 {
-                    "datapoint_id"
-                } else {
-                    "metric_id"
-                },
-                self.time_column(),
-            );
+        if stored.is_empty() {
+            let series = if self.is_f2 {
+                "datapoint_id"
+            } else {
+                "metric_id"
+            };
+            let time = self.time_column();
             statements.push(format!(
                 "ALTER TABLE {table} SET (timescaledb.compress, timescaledb.compress_segmentby = 'device_id, {series}', \
                  timescaledb.compress_orderby = '\"{time}\" DESC')"
             ));
         }
-        statements.push(policy("compression", Some(compress)));
+        statements.push(policy("compression", Some(compress_after)));
+
         let mut outcome = Ok(());
         for statement in statements {
-            let done = client.batch_execute(&format!("{LOCK}; {statement}")).await;
-            outcome = outcome.and(done);
+            let result = client.batch_execute(&format!("{LOCK}; {statement}")).await;
+            outcome = outcome.and(result);
         }
-        outcome.map_err(explained)?;
-        let note = format!(
-            "UPDATE {schema}.umbel_migrations SET policies = '{wanted}' WHERE name = '{name}'"
+        outcome.map_err(to_message)?;
+
+        let update = format!(
+            "UPDATE {schema}.umbel_migrations SET policies = '{desired}' WHERE name = '{name}'"
         );
-        client.batch_execute(&note).await.map_err(explained)
+        client.batch_execute(&update).await.map_err(to_message)
     }
 
     /// Deletes expired events. They are far fewer than readings, so their table is not partitioned.
@@ -259,7 +277,8 @@ impl Tables {
         client: &Client,
         retention: Duration,
     ) -> Result<(), Error> {
-        let (schema, seconds) = (&self.schema, retention.as_secs());
+        let schema = &self.schema;
+        let seconds = retention.as_secs();
         let statement = format!(
             "{LOCK}; DELETE FROM {schema}.events WHERE time < now() - INTERVAL '{seconds} seconds'"
         );

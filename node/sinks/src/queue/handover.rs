@@ -51,7 +51,8 @@ impl Queue {
             for spool in deferred.chain([SpoolId::Waiting, SpoolId::Dead]) {
                 let oldest = spools.select(spool)?.read(usize::MAX, BATCH_BYTES)?;
                 if !oldest.records.is_empty() {
-                    let (records, end) = (oldest.records, oldest.end);
+                    let records = oldest.records;
+                    let end = oldest.end;
                     return Ok(Some(Backlog {
                         records,
                         are_dead_letters: spool == SpoolId::Dead,
@@ -70,34 +71,45 @@ impl Queue {
     pub(crate) async fn accept(
         self: &Arc<Self>,
         records: Vec<Bytes>,
-        is_dead: bool,
+        are_dead_letters: bool,
     ) -> Result<(), String> {
-        let appended = self.with_spools(move |queue, spools, room| {
+        let appended = self.with_spools(move |queue, spools, headroom| {
             let mut frames = Vec::new();
             for record in records {
                 frame::put(&mut frames, |out| out.extend_from_slice(&record));
             }
-            let most = if is_dead { DEAD_BYTES_MAX } else { u64::MAX };
-            let spool = if is_dead {
+
+            let bytes_max = if are_dead_letters {
+                DEAD_BYTES_MAX
+            } else {
+                u64::MAX
+            };
+            let spool = if are_dead_letters {
                 &mut spools.dead
             } else {
                 &mut spools.waiting
             };
-            let limit = limit(spool, most.min(queue.limits.lock().bytes_max), room);
-            let others_max = limit.checked_sub(frames.len() as u64 + HEADER_MARGIN_BYTES);
-            let keep = OverflowPolicy::DropNewest;
-            if !others_max.map_or(Ok(false), |bytes| spool.shrink(bytes, keep))? {
+            let limit = limit(
+                spool,
+                bytes_max.min(queue.limits.lock().bytes_max),
+                headroom,
+            );
+            let existing_bytes_max = limit.checked_sub(frames.len() as u64 + HEADER_MARGIN_BYTES);
+            let policy = OverflowPolicy::DropNewest;
+            if !existing_bytes_max.map_or(Ok(false), |bytes| spool.shrink(bytes, policy))? {
                 return Ok(None);
             }
-            spool.append(&frames, limit, keep)?;
+            spool.append(&frames, limit, policy)?;
             Ok(Some(spool.take_sync()))
         });
-        let sync = appended.await?.ok_or(if is_dead {
+
+        let sync = appended.await?.ok_or(if are_dead_letters {
             "there is no space for more dead letters: retry or delete them"
         } else {
             "the spool is full: restore the destination, or raise `spool.size`"
         })?;
         self.has_records.notify_one();
+
         let synced = spawn_blocking(sync).await;
         let synced = synced.unwrap_or_else(|panic| Err(io::Error::from(panic)));
         synced.map_err(|error| self.describe_error(&error))

@@ -23,8 +23,8 @@ impl Sinks {
         if !self.has_topics.load(Ordering::Acquire) {
             return Vec::new();
         }
-        let all = self.all.read();
-        let matching = all
+        let sinks = self.all.read();
+        let matching = sinks
             .iter()
             .filter(|(_, running)| running.sink.accepts_topic(topic));
         matching.map(|(name, _)| name.clone()).collect()
@@ -48,6 +48,7 @@ impl Sinks {
                 Err(_) => return,
             }
         };
+
         let mut receipts = Vec::new();
         for (id, message) in messages {
             // The topics may have changed since the commit.

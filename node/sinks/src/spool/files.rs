@@ -59,17 +59,21 @@ pub(super) fn open_head(dir: &Path, first: u64) -> io::Result<Head> {
     let path = path(dir, first);
     let file = open(dir, &path)?;
     let content = fs::read(&path)?;
-    let name = HEADER.split_at(HEADER.len() - 1).0;
-    if content.starts_with(name) && content.len() > name.len() && !content.starts_with(HEADER) {
-        let why = format!("{} was written by a later release", path.display());
-        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    let magic = HEADER.split_at(HEADER.len() - 1).0;
+    if content.starts_with(magic) && content.len() > magic.len() && !content.starts_with(HEADER) {
+        let message = format!("{} was written by a later release", path.display());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
+
     let frames = content.get(HEADER.len()..).unwrap_or_default();
-    let (mut rest, mut records) = (frames, 0);
+    let mut rest = frames;
+    let mut records = 0;
     while let Some((_, next)) = frame::take(rest) {
-        (rest, records) = (next, records + 1);
+        rest = next;
+        records = records + 1;
     }
     let bytes = HEADER_BYTES + (frames.len() - rest.len()) as u64;
+
     let written = file
         .write_all_at(HEADER, 0)
         .and_then(|()| file.set_len(bytes));
@@ -90,7 +94,7 @@ pub(super) fn open_head(dir: &Path, first: u64) -> io::Result<Head> {
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
+        result => result,
     }
 }
 
@@ -99,7 +103,7 @@ pub(super) fn read(path: &Path, offset: u64, bytes: u64) -> io::Result<Vec<u8>> 
     use io::{Read as _, Seek as _};
     let mut file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        opened => opened?,
+        result => result?,
     };
     file.seek(io::SeekFrom::Start(offset))?;
     let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or_default());

@@ -33,12 +33,14 @@ pub(super) fn take(frames: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Splits off whole frames up to about `bytes_max`, but at least one. Returns them, their count and
 /// the rest.
 pub(crate) fn split(frames: &[u8], bytes_max: usize) -> (&[u8], u64, &[u8]) {
-    let (mut end, mut count) = (0, 0);
+    let mut end = 0;
+    let mut count = 0;
     while let Some(next) = frames.get(end..).and_then(length) {
         if count > 0 && end + next > bytes_max {
             break;
         }
-        (end, count) = (end + next, count + 1);
+        end = end + next;
+        count = count + 1;
     }
     let split = frames.split_at_checked(end).filter(|_| count > 0);
     let (first, rest) = split.unwrap_or((frames, &[]));

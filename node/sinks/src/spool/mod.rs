@@ -95,13 +95,14 @@ pub(crate) fn segment_bytes(limit: u64) -> u64 {
 impl Spool {
     /// Opens or creates the spool. Truncates a torn last record.
     pub fn open(dir: &Path) -> io::Result<Self> {
-        let (saved, cursor) = Cursor::open(dir)?;
+        let (cursor_file, cursor) = Cursor::open(dir)?;
         let mut closed = VecDeque::from(files::list(dir)?);
         let first = closed.pop_back().map_or(0, |last| last.first);
         let head = files::open_head(dir, first)?;
+
         let mut spool = Self {
             dir: dir.to_owned(),
-            bytes: head.bytes + closed.iter().map(|one| one.bytes).sum::<u64>(),
+            bytes: head.bytes + closed.iter().map(|segment| segment.bytes).sum::<u64>(),
             cursor: start_of(closed.front().map_or(first, |front| front.first)),
             closed,
             head: Segment {
@@ -110,7 +111,7 @@ impl Spool {
             },
             file: Arc::new(head.file),
             next: first + head.records,
-            saved,
+            saved: cursor_file,
             held: None,
             unsynced: Vec::new(),
             losses: Losses {
@@ -118,6 +119,7 @@ impl Spool {
                 ..Losses::default()
             },
         };
+
         let end = Position {
             number: spool.next,
             offset: spool.head.bytes,
@@ -139,10 +141,10 @@ impl Spool {
         let mut framed = Vec::new();
         frame::put(&mut framed, |out| out.extend_from_slice(record));
 
-        let before = self.next;
+        let next_before = self.next;
         self.write(&framed, 1, (limit, OverflowPolicy::DropNewest))?;
         self.take_sync()()?;
-        Ok(self.next > before)
+        Ok(self.next > next_before)
     }
 
     /// Appends [frames](frame::put), so that the files stay within `limit`. What does not fit or cannot be written is counted.
@@ -154,10 +156,10 @@ impl Spool {
     ) -> io::Result<()> {
         let mut outcome = Ok(());
         while !frames.is_empty() {
-            let (some, count, rest) = frame::split(frames, WRITE_BYTES);
+            let (chunk, count, rest) = frame::split(frames, WRITE_BYTES);
             frames = rest;
             if outcome.is_ok() {
-                outcome = self.write(some, count, (limit, when_full));
+                outcome = self.write(chunk, count, (limit, when_full));
             }
             if outcome.is_err() {
                 self.losses.unwritten += count;
@@ -176,14 +178,15 @@ impl Spool {
     ) -> io::Result<()> {
         let count_all = |frames: &[u8]| frame::split(frames, usize::MAX).1;
         let policy = when_full.unwrap_or(OverflowPolicy::DropNewest);
+
         while !frames.is_empty() {
-            let (some, count, rest) = frame::split(frames, WRITE_BYTES);
-            let before = self.next;
-            if let Err(error) = self.write(some, count, (limit, policy)) {
+            let (chunk, count, rest) = frame::split(frames, WRITE_BYTES);
+            let next_before = self.next;
+            if let Err(error) = self.write(chunk, count, (limit, policy)) {
                 self.losses.unwritten += count_all(frames);
                 return Err(error);
             }
-            if self.next == before && when_full.is_none() {
+            if self.next == next_before && when_full.is_none() {
                 self.losses.for_room += count_all(rest);
                 break;
             }
@@ -213,6 +216,7 @@ impl Spool {
             self.losses.for_room += count;
             return Ok(());
         }
+
         if self.head.bytes >= segment_bytes(limit) {
             self.roll()?;
         }
@@ -220,14 +224,16 @@ impl Spool {
             self.file.set_len(self.head.bytes)?;
             return Err(error);
         }
+
         self.head.bytes += length;
         self.bytes += length;
         self.next += count;
-        let is_noted = self
+
+        let is_tracked = self
             .unsynced
             .last()
             .is_some_and(|last| Arc::ptr_eq(last, &self.file));
-        if !is_noted && self.unsynced.len() < UNSYNCED_MAX {
+        if !is_tracked && self.unsynced.len() < UNSYNCED_MAX {
             self.unsynced.push(Arc::clone(&self.file));
         }
         Ok(())
@@ -271,18 +277,18 @@ impl Spool {
     /// Reads about `bytes_max` of the oldest records across segments, for inspection only.
     pub(crate) fn peek(&self, records_max: usize, mut bytes_max: u64) -> io::Result<Vec<Bytes>> {
         let mut records = Vec::new();
-        for (at, segment) in self.closed.iter().chain([&self.head]).enumerate() {
+        for (index, segment) in self.closed.iter().chain([&self.head]).enumerate() {
             if records.len() == records_max || bytes_max == 0 {
                 break;
             }
-            let from = if at == 0 {
+            let from = if index == 0 {
                 self.cursor
             } else {
                 start_of(segment.first)
             };
-            let more = self.read_at(at, from, records_max - records.len(), bytes_max)?;
+            let batch = self.read_at(index, from, records_max - records.len(), bytes_max)?;
             bytes_max = bytes_max.saturating_sub(segment.bytes.saturating_sub(from.offset));
-            records.extend(more.records);
+            records.extend(batch.records);
         }
         Ok(records)
     }
@@ -290,25 +296,28 @@ impl Spool {
     /// Reads from the segment at index `at`.
     fn read_at(
         &self,
-        at: usize,
+        index: usize,
         from: Position,
         records_max: usize,
         bytes_max: u64,
     ) -> io::Result<SpoolBatch> {
-        let (segment, mut end) = (self.closed.get(at).unwrap_or(&self.head), from);
-        let (path, mut records) = (files::path(&self.dir, segment.first), Vec::new());
-        let left = segment.bytes.saturating_sub(end.offset);
+        let segment = self.closed.get(index).unwrap_or(&self.head);
+        let mut end = from;
+        let path = files::path(&self.dir, segment.first);
+        let mut records = Vec::new();
+        let remaining = segment.bytes.saturating_sub(end.offset);
         let mut content = Vec::new();
-        if left > 0 {
-            content = files::read(&path, end.offset, left.min(bytes_max))?;
+        if remaining > 0 {
+            content = files::read(&path, end.offset, remaining.min(bytes_max))?;
         }
         if let Some(length) = frame::length(&content).filter(|length| *length > content.len()) {
-            content = files::read(&path, end.offset, left.min(length as u64))?;
+            content = files::read(&path, end.offset, remaining.min(length as u64))?;
         }
+
         let content = Bytes::from(content);
         let mut rest = content.as_ref();
         while records.len() < records_max
-            && end.number < self.end_of(at)
+            && end.number < self.end_of(index)
             && let Some((record, next)) = frame::take(rest)
         {
             records.push(content.slice_ref(record));
@@ -357,8 +366,8 @@ impl Spool {
     /// Freezes the size limit at the spool's size on the first call. Later calls lower it to at
     /// most the current size plus `slack`.
     pub(crate) fn freeze_size(&mut self, slack: u64) -> u64 {
-        let held = self.held.unwrap_or(self.bytes).min(self.bytes + slack);
-        *self.held.insert(held)
+        let frozen_bytes = self.held.unwrap_or(self.bytes).min(self.bytes + slack);
+        *self.held.insert(frozen_bytes)
     }
 
     /// Clears the limit that [`Self::freeze_size`] set.
@@ -374,7 +383,8 @@ impl Spool {
     /// Returns a closure that syncs all appended data. It can be slow, so it does not borrow the
     /// spool.
     pub(crate) fn take_sync(&mut self) -> impl FnOnce() -> io::Result<()> + use<> {
-        let (files, dir) = (std::mem::take(&mut self.unsynced), self.dir.clone());
+        let files = std::mem::take(&mut self.unsynced);
+        let dir = self.dir.clone();
         move || {
             if files.is_empty() {
                 return Ok(());
@@ -389,9 +399,9 @@ impl Spool {
     }
 
     /// Returns the exclusive end of a segment's record numbers.
-    fn end_of(&self, at: usize) -> u64 {
-        if at < self.closed.len() {
-            self.closed.get(at + 1).unwrap_or(&self.head).first
+    fn end_of(&self, index: usize) -> u64 {
+        if index < self.closed.len() {
+            self.closed.get(index + 1).unwrap_or(&self.head).first
         } else {
             self.next
         }

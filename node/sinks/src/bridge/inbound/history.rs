@@ -102,17 +102,19 @@ impl FilterHistory {
                 .min_by_key(|index| Reverse(age(*index, end)))
         };
 
-        let now = self.0.len();
-        let owner = owner_at(now);
+        let latest = self.0.len();
+        let owner = owner_at(latest);
         if owner.is_none_or(|index| index == connection) {
             return false;
         }
-        if age(connection, now) > 0 {
+        if age(connection, latest) > 0 {
             return true;
         }
 
         // The backlog of a removed filter has a copy only if the topic had the same owner then.
-        let mut subscribed = (1..now).filter(|end| age(connection, *end) > 0).peekable();
+        let mut subscribed = (1..latest)
+            .filter(|end| age(connection, *end) > 0)
+            .peekable();
         subscribed.peek().is_some() && subscribed.all(|end| owner_at(end) == owner)
     }
 }

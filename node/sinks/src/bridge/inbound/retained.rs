@@ -73,6 +73,7 @@ impl RetainedTopics {
         if !self.is_v311 && !packet.retain {
             return Disposition::Publish;
         }
+
         let topic = self.topics.hasher().hash_one(&packet.topic);
         if self.topics.len() >= TOPICS_MAX && !self.topics.contains_key(&topic) {
             // Nothing would replace the retained message.
