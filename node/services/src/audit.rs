@@ -55,19 +55,20 @@ struct RetryQueue {
 
 impl AuditWriter {
     pub fn start(services: Arc<Services>, stop: watch::Receiver<bool>) -> Arc<Self> {
-        let journal = Arc::new(Self {
+        let writer = Arc::new(Self {
             services,
             origin: RandomState::new().hash_one(0),
             count: AtomicU64::new(0),
             waiting: Mutex::default(),
             refusals: Mutex::default(),
         });
+
         // The task exits when the server stops.
         drop(tokio::spawn(critical(
             "audit_journal",
-            Arc::clone(&journal).run(stop),
+            Arc::clone(&writer).run(stop),
         )));
-        journal
+        writer
     }
 
     pub fn services(&self) -> &Services {
@@ -95,11 +96,12 @@ impl AuditWriter {
                 "audit entry not stored: the audit log requires release 0.2 on all nodes",
             );
         }
-        let written = timeout(
+
+        let write = timeout(
             WRITE_TIMEOUT,
             self.services.fleet.append_audit(vec![entry.clone()]),
         );
-        match written.await {
+        match write.await {
             Ok(Ok(())) => count_entries("written", 1),
             // The outcome may be unknown, but the write is idempotent.
             Ok(Err(_)) | Err(_) => self.enqueue(entry),
@@ -124,8 +126,8 @@ impl AuditWriter {
 
     /// Like [`Self::write`], for a change whose provisional entry is in `shard`.
     pub async fn finish(&self, shard: ShardId, entry: Entry) {
-        let written = self.services.fleet.finish_audit(shard, entry.clone());
-        match timeout(WRITE_TIMEOUT, written).await {
+        let write = self.services.fleet.finish_audit(shard, entry.clone());
+        match timeout(WRITE_TIMEOUT, write).await {
             Ok(Ok(())) => count_entries("written", 1),
             // Any shard will do: readers prefer the final entry.
             Ok(Err(_)) | Err(_) => self.enqueue(entry),
@@ -137,48 +139,49 @@ impl AuditWriter {
     pub async fn withdraw(&self, shard: ShardId, id: AuditId) {
         let fleet = self.services.fleet.clone();
         // The task continues across a failover after the client has its response.
-        let withdrawn = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             if let Err(error) = fleet.withdraw_audit(shard, id).await {
                 tracing::info!(id = id.text(), %error, "cannot delete the audit entry of a request that changed nothing");
             }
         });
-        drop(timeout(WRITE_TIMEOUT, withdrawn).await);
+        drop(timeout(WRITE_TIMEOUT, task).await);
     }
 
     /// Aggregates a denial with identical ones, without delaying the response.
     pub fn record_denial(self: &Arc<Self>, entry: Entry) {
         let first = self.refusals.lock().add(entry);
         if let Some(entry) = first {
-            let journal = Arc::clone(self);
-            drop(tokio::spawn(async move { journal.write(entry).await }));
+            let writer = Arc::clone(self);
+            drop(tokio::spawn(async move { writer.write(entry).await }));
         }
     }
 
     fn enqueue(&self, entry: Entry) {
-        let mut waiting = self.waiting.lock();
-        if waiting.is_over || waiting.bytes > QUEUE_BYTES_MAX {
-            drop(waiting);
+        let mut queue = self.waiting.lock();
+        if queue.is_over || queue.bytes > QUEUE_BYTES_MAX {
+            drop(queue);
             return log_unstored(
                 &entry,
                 "cannot write the audit log: this entry is recorded only here",
             );
         }
-        waiting.bytes += entry.estimated_bytes();
-        waiting.entries.push_back(entry);
+        queue.bytes += entry.estimated_bytes();
+        queue.entries.push_back(entry);
     }
 
     async fn run(self: Arc<Self>, mut stop: watch::Receiver<bool>) {
         loop {
-            let is_over = tokio::select! {
+            let is_stopping = tokio::select! {
                 () = umbel_storage::polling::sleep(RETRY_INTERVAL) => false,
                 _stopped = stop.wait_for(|stop| *stop) => true,
             };
-            let now = (!is_over).then(|| self.now());
-            let sums = self.refusals.lock().take(now);
-            for sum in sums {
-                self.enqueue(sum);
+            let now = (!is_stopping).then(|| self.now());
+            let summaries = self.refusals.lock().take(now);
+            for summary in summaries {
+                self.enqueue(summary);
             }
-            if is_over {
+
+            if is_stopping {
                 drop(timeout(WRITE_TIMEOUT, self.flush()).await);
                 return self.drain_to_log();
             }
@@ -189,39 +192,40 @@ impl AuditWriter {
     /// Writes queued entries until the queue is empty or a write fails.
     async fn flush(&self) {
         loop {
-            let some: Vec<_> = {
-                let waiting = self.waiting.lock();
-                waiting
+            let batch: Vec<_> = {
+                let queue = self.waiting.lock();
+                queue
                     .entries
                     .iter()
                     .take(WRITE_BATCH_SIZE)
                     .cloned()
                     .collect()
             };
-            if some.is_empty()
+            if batch.is_empty()
                 || self
                     .services
                     .fleet
-                    .append_audit(some.clone())
+                    .append_audit(batch.clone())
                     .await
                     .is_err()
             {
                 return;
             }
-            let mut waiting = self.waiting.lock();
-            waiting.entries.drain(..some.len());
-            waiting.bytes -= some.iter().map(Entry::estimated_bytes).sum::<usize>();
-            drop(waiting);
-            count_entries("late", some.len());
+
+            let mut queue = self.waiting.lock();
+            queue.entries.drain(..batch.len());
+            queue.bytes -= batch.iter().map(Entry::estimated_bytes).sum::<usize>();
+            drop(queue);
+            count_entries("late", batch.len());
         }
     }
 
     fn drain_to_log(&self) {
-        let mut waiting = self.waiting.lock();
-        waiting.is_over = true;
-        let left = std::mem::take(&mut waiting.entries);
-        drop(waiting);
-        for entry in left {
+        let mut queue = self.waiting.lock();
+        queue.is_over = true;
+        let remaining = std::mem::take(&mut queue.entries);
+        drop(queue);
+        for entry in remaining {
             log_unstored(
                 &entry,
                 "the node is stopping: this audit entry is recorded only here",
@@ -248,7 +252,7 @@ fn loggable_values(entry: &Entry) -> [Option<&str>; 2] {
 }
 
 /// Logs an entry that cannot be stored in the audit log.
-fn log_unstored(entry: &Entry, why: &'static str) {
+fn log_unstored(entry: &Entry, message: &'static str) {
     count_entries("log", 1);
     let Entry {
         by,
@@ -260,8 +264,10 @@ fn log_unstored(entry: &Entry, why: &'static str) {
         count,
         ..
     } = entry;
-    let (name, device) = (name.as_deref(), device.as_deref());
+    let name = name.as_deref();
+    let device = device.as_deref();
     let [before, after] = loggable_values(entry);
+
     tracing::warn!(
         by,
         verb,
@@ -274,7 +280,7 @@ fn log_unstored(entry: &Entry, why: &'static str) {
         address = entry.address.map(tracing::field::display),
         before,
         after,
-        "{why}"
+        "{message}"
     );
 }
 

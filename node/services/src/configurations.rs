@@ -19,13 +19,15 @@ use umbel_core::{
 pub fn follow(catalog: &Arc<CatalogStore>, fleet: &LocalFleet) -> [TaskHandle; 3] {
     let task = Task::new("configuration_reload").on(catalog.watch());
     let reload = {
-        let (catalog, fleet) = (Arc::clone(catalog), fleet.clone());
+        let catalog = Arc::clone(catalog);
+        let fleet = fleet.clone();
         move || {
             fleet.adopt_configurations(|| catalog.read(resources));
             load_contracts(&catalog, &fleet);
             Next::Scheduled
         }
     };
+
     // Delivery must not start with an empty plan.
     reload();
     [
@@ -43,25 +45,27 @@ pub fn load_contracts(catalog: &CatalogStore, fleet: &LocalFleet) {
 /// Checks that a changed configuration is still deliverable when merged with all others.
 pub async fn check(
     catalog: &CatalogStore,
-    terms: &ConfigDelivery,
+    config_delivery: &ConfigDelivery,
     change: &Change,
     now: Timestamp,
 ) -> Result<(), ChangeError> {
     let catalog = catalog.read(Catalog::clone);
     let decision = decide(&catalog, change, u64::MAX, now);
-    let Ok(Decision::Put(made)) = decision else {
+    let Ok(Decision::Put(resource)) = decision else {
         // The catalog reports this error when it applies the change.
         return Ok(());
     };
+
     let name = change.name.clone();
     // The cloud has already accepted a mirrored configuration.
-    let added = Configuration::from_resource(&made)
+    let added = Configuration::from_resource(&resource)
         .filter(|_| !matches!(change.verb, Verb::Mirror(_)))
-        .map(|wanted| without_stored_versions(wanted, &catalog, change));
-    let all = catalog.overlapping_configurations(&name, made);
-    let terms = terms.clone();
-    let checked = spawn_blocking(move || {
-        let Some(plan) = ConfigPlan::new(terms).updated(&all) else {
+        .map(|configuration| without_stored_versions(configuration, &catalog, change));
+    let overlapping = catalog.overlapping_configurations(&name, resource);
+
+    let config_delivery = config_delivery.clone();
+    let task = spawn_blocking(move || {
+        let Some(plan) = ConfigPlan::new(config_delivery).updated(&overlapping) else {
             return Ok(());
         };
         plan.check(&name).map_err(|(target, error)| InvalidField {
@@ -76,7 +80,8 @@ pub async fn check(
             contracts.check_configuration(&plan, &name, &added)
         })
     });
-    match checked.await {
+
+    match task.await {
         Ok(Err(error)) => Err(ChangeError::Invalid(error)),
         Ok(Ok(())) | Err(_) => Ok(()),
     }
@@ -84,17 +89,18 @@ pub async fn check(
 
 /// A version that is older than a schema must block neither its correction nor a rollback.
 fn without_stored_versions(
-    mut wanted: Configuration,
+    mut configuration: Configuration,
     catalog: &Catalog,
     change: &Change,
 ) -> Configuration {
     if let Some(resource) = catalog.get(Kind::Configuration, &change.name)
         && let Some(stored) = Configuration::from_resource(resource)
     {
-        let has_moved = stored.device_type != wanted.device_type;
-        wanted.versions.retain(|version, _| {
-            !stored.versions.contains_key(version) || (has_moved && *version == wanted.active)
+        let has_new_type = stored.device_type != configuration.device_type;
+        configuration.versions.retain(|version, _| {
+            !stored.versions.contains_key(version)
+                || (has_new_type && *version == configuration.active)
         });
     }
-    wanted
+    configuration
 }

@@ -255,21 +255,21 @@ impl ServiceError {
     }
 
     /// Reports a failed request precondition.
-    pub fn precondition_failed(header: &str, current: Option<u64>) -> Self {
-        let detail = match current {
+    pub fn precondition_failed(header: &str, current_version: Option<u64>) -> Self {
+        let detail = match current_version {
             Some(version) => {
                 format!("{header} precondition failed: the current version is {version}")
             },
             None => format!("{header} precondition failed: there is no such resource"),
         };
         Self {
-            current,
+            current: current_version,
             ..Self::new(Kind::PreconditionFailed).with_detail(detail)
         }
     }
 
-    pub fn not_found(what: &str, name: &str) -> Self {
-        Self::new(Kind::NotFound).with_detail(format!("there is no {what} `{name}`"))
+    pub fn not_found(resource: &str, name: &str) -> Self {
+        Self::new(Kind::NotFound).with_detail(format!("there is no {resource} `{name}`"))
     }
 }
 
@@ -321,6 +321,7 @@ impl From<Refused> for ServiceError {
                 return Self::new(Kind::Internal);
             },
         };
+
         Self::new(kind).with_detail(detail)
     }
 }

@@ -62,14 +62,15 @@ pub enum Item {
 pub fn store<'a>(
     services: &'a Services,
     items: Vec<Value>,
-    by: &'a str,
+    actor: &'a str,
 ) -> BoxFuture<'a, Result<Vec<Option<String>>, ServiceError>> {
     Box::pin(async move {
         if services.cluster.0.nodes.oldest_release() < Release::V0_3 {
             return Err(rejected("an import needs release 0.3 on every node"));
         }
+
         let results = stream::iter(items).map(|item| async move {
-            match Box::pin(store_item(services, item, by)).await {
+            match Box::pin(store_item(services, item, actor)).await {
                 Err(error)
                     if error.kind.status().is_server_error()
                         || error.kind == Kind::TooManyRequests =>
@@ -87,11 +88,11 @@ pub fn store<'a>(
     })
 }
 
-fn rejected(why: impl std::fmt::Display) -> ServiceError {
-    ServiceError::new(Kind::Conflict).with_detail(why.to_string())
+fn rejected(reason: impl std::fmt::Display) -> ServiceError {
+    ServiceError::new(Kind::Conflict).with_detail(reason.to_string())
 }
 
-async fn store_item(services: &Services, item: Value, by: &str) -> Result<(), ServiceError> {
+async fn store_item(services: &Services, item: Value, actor: &str) -> Result<(), ServiceError> {
     match serde_json::from_value(item).map_err(rejected)? {
         Item::Thing {
             name,
@@ -129,7 +130,7 @@ async fn store_item(services: &Services, item: Value, by: &str) -> Result<(), Se
             policies,
             inline_policies,
         } => {
-            let mut wanted = Certificate {
+            let mut certificate = Certificate {
                 status: status.parse().map_err(rejected)?,
 
                 policies,
@@ -137,9 +138,10 @@ async fn store_item(services: &Services, item: Value, by: &str) -> Result<(), Se
                 origin: Certificate::IMPORTED.to_owned(),
                 ..services.certificates.read(&pem).map_err(rejected)?
             };
+
             let things = thing.into_iter().chain(other_things).collect();
-            attach_things(services, &mut wanted, things).await?;
-            store_certificate(services, wanted, by)
+            attach_things(services, &mut certificate, things).await?;
+            store_certificate(services, certificate, actor)
                 .await
                 .map_err(certificate_error)
         },
@@ -157,6 +159,7 @@ async fn attach_things(
             device.ok_or_else(|| rejected(format!("its thing {thing} was not imported")))?;
         }
     }
+
     let certificates = &services.certificates;
     if certificates.supports_client_id_scopes() {
         certificate.client_ids = if things.is_empty() {
@@ -190,9 +193,11 @@ async fn store_thing(
     let patch = json!({"type": r#type, "attributes": replaced, "groups": groups})
         .to_string()
         .into();
+
     let after = before.patched(&patch).map_err(rejected)?;
     validate_attributes(services, &before, &after)?;
-    let written = match current {
+
+    let result = match current {
         None => {
             services
                 .devices
@@ -202,14 +207,14 @@ async fn store_thing(
         Some(device) if before == after => Ok(device),
         Some(_) => services.devices.patch(name, patch, None).await,
     };
-    Ok(ensure_listed(services, name, written).await.map(drop)?)
+    Ok(ensure_listed(services, name, result).await.map(drop)?)
 }
 
 fn certificate_error(error: Refused) -> ServiceError {
     match error {
-        Refused::Certificate(CertificateError::Refused(why)) => why.into(),
-        Refused::List(why) if !matches!(why, catalog::Refused::Rejected(_)) => {
-            ServiceError::new(Kind::Overloaded).with_detail(why.to_string())
+        Refused::Certificate(CertificateError::Refused(refused)) => refused.into(),
+        Refused::List(refused) if !matches!(refused, catalog::Refused::Rejected(_)) => {
+            ServiceError::new(Kind::Overloaded).with_detail(refused.to_string())
         },
         Refused::Certificate(_)
         | Refused::List(_)
@@ -220,41 +225,49 @@ fn certificate_error(error: Refused) -> ServiceError {
 
 async fn store_certificate(
     services: &Services,
-    mut wanted: Certificate,
-    by: &str,
+    mut imported: Certificate,
+    actor: &str,
 ) -> Result<(), Refused> {
     let certificates = &services.certificates;
-    wanted.policies.sort_unstable();
-    Box::pin(prepare_import(services, &mut wanted, by)).await?;
-    for policy in &wanted.catalog_policies() {
+    imported.policies.sort_unstable();
+    Box::pin(prepare_import(services, &mut imported, actor)).await?;
+    for policy in &imported.catalog_policies() {
         if !policies::versions(services, policy)
             .is_some_and(|(_, versions)| versions.is_attachable())
         {
-            policies::mark_attached(services, policy, by).await?;
+            policies::mark_attached(services, policy, actor).await?;
         }
     }
-    if let Some(mut known) = certificates.get(wanted.id).await? {
+
+    if let Some(mut existing) = certificates.get(imported.id).await? {
         // A detachment must not allow the IDs of other devices, and a repeated import changes nothing.
-        if known.device.is_some() || known.client_ids == ClientIdScope::Apps {
-            if wanted.client_ids == ClientIdScope::Any {
-                wanted.client_ids = ClientIdScope::Apps;
-            } else if known.devices().eq(wanted.devices()) {
-                wanted.client_ids = known.client_ids;
+        if existing.device.is_some() || existing.client_ids == ClientIdScope::Apps {
+            if imported.client_ids == ClientIdScope::Any {
+                imported.client_ids = ClientIdScope::Apps;
+            } else if existing.devices().eq(imported.devices()) {
+                imported.client_ids = existing.client_ids;
             }
         }
-        if !known.grants_same_access(&wanted) {
+
+        if !existing.grants_same_access(&imported) {
             // One write, so that the old policies never apply to the new devices.
-            known.device.clone_from(&wanted.device);
-            known.other_devices.clone_from(&wanted.other_devices);
-            known.client_ids = wanted.client_ids;
-            known.inline_policies.clone_from(&wanted.inline_policies);
-            known = certificates.govern(known, wanted.policies.clone()).await?;
+            existing.device.clone_from(&imported.device);
+            existing.other_devices.clone_from(&imported.other_devices);
+            existing.client_ids = imported.client_ids;
+            existing
+                .inline_policies
+                .clone_from(&imported.inline_policies);
+            existing = certificates
+                .govern(existing, imported.policies.clone())
+                .await?;
         }
-        if known.status == wanted.status && known.origin == wanted.origin {
+        if existing.status == imported.status && existing.origin == imported.origin {
             return Ok(());
         }
     }
-    let (status, stored) = (wanted.status, certificates.register(wanted).await?);
+
+    let status = imported.status;
+    let stored = certificates.register(imported).await?;
     if stored.status == status {
         Ok(())
     } else {

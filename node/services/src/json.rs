@@ -7,11 +7,11 @@ use umbel_core::{
 };
 
 /// Merges the fields of two objects.
-pub fn merge_objects(mut one: Value, other: Value) -> Value {
-    if let (Value::Object(one), Value::Object(other)) = (&mut one, other) {
-        one.extend(other);
+pub fn merge_objects(mut base: Value, other: Value) -> Value {
+    if let (Value::Object(base), Value::Object(other)) = (&mut base, other) {
+        base.extend(other);
     }
-    one
+    base
 }
 
 /// Parses a resource's spec into fields.
@@ -20,6 +20,6 @@ pub fn spec_fields(resource: &Resource) -> JsonObject {
 }
 
 /// Returns one field, or null if it is missing.
-pub fn spec_field(said: &JsonObject, name: &str) -> Value {
-    said.get(name).cloned().map_or(Value::Null, Value::from)
+pub fn spec_field(fields: &JsonObject, name: &str) -> Value {
+    fields.get(name).cloned().map_or(Value::Null, Value::from)
 }

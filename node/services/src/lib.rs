@@ -115,12 +115,13 @@ impl Services {
             passwords,
             health,
         } = dependencies;
-        let (clock, identity) = (Arc::clone(&cluster.0.clock), Arc::clone(&cluster.0.access));
-        let vault = Arc::clone(&store);
+        let clock = Arc::clone(&cluster.0.clock);
+        let access_control = Arc::clone(&cluster.0.access);
+        let catalog_store = Arc::clone(&store);
         let signers = Arc::new(Signers::new(
-            vault,
+            catalog_store,
             Arc::clone(&clock),
-            identity.authorities(),
+            access_control.authorities(),
         ));
         let catalog = Arc::new(CatalogService::new(
             settings.catalog,
@@ -129,16 +130,19 @@ impl Services {
             &signers,
             &cluster,
         ));
-        cluster.0.artifacts.set_access(&identity);
+
+        cluster.0.artifacts.set_access(&access_control);
         cluster.0.broker.set_extensions(
             Arc::clone(&cluster.0.rules) as _,
             Arc::clone(&cluster.0.artifacts) as _,
         );
+
         let certificates =
             CertificateService::new(settings.certificates, &fleet, &cluster, store, revocations);
-        let issuer = CertificateIssuer::new(settings.issuer, &signers, &fleet, &identity);
+        let issuer = CertificateIssuer::new(settings.issuer, &signers, &fleet, &access_control);
         let clients = ClientService::new(fleet.clone(), cluster.clone());
         let sinks = SinkService::new(cluster.clone());
+
         let services = Arc::new(Self {
             alerts: AlertService::new(&catalog, &fleet, &sinks),
             devices: DeviceService::new(&fleet, &catalog, &clients),
@@ -158,7 +162,7 @@ impl Services {
             clients,
             cluster,
             health,
-            identity,
+            identity: access_control,
             sinks,
             fleet,
             clock,

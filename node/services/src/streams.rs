@@ -23,34 +23,37 @@ pub async fn statuses(router: &FleetRouter, scope: &Scope) -> Result<StreamStatu
 pub fn follow(
     catalog: &Arc<CatalogStore>,
     router: &Arc<FleetRouter>,
-    adopted: watch::Sender<u64>,
+    adopted_revision: watch::Sender<u64>,
 ) -> TaskHandle {
-    let (catalog, router) = (Arc::clone(catalog), Arc::downgrade(router));
-    let heard = catalog.watch();
-    let task = Task::new("stream_reload").on(heard.clone());
-    let mut running = None;
+    let catalog = Arc::clone(catalog);
+    let router = Arc::downgrade(router);
+    let revision_watch = catalog.watch();
+    let task = Task::new("stream_reload").on(revision_watch.clone());
+
+    let mut running_revisions = None;
     let mut adopt = move || {
-        let revision = *heard.borrow();
+        let revision = *revision_watch.borrow();
         catalog.read(|catalog| {
             // Most catalog changes, such as logins, are unrelated.
-            let now = Some(revisions(catalog));
-            if running != now
+            let latest = Some(revisions(catalog));
+            if running_revisions != latest
                 && let Some(router) = router.upgrade()
             {
-                running = now;
+                running_revisions = latest;
                 router.local().adopt_streams(catalog.streams());
                 router.adopt_profiles(catalog.profiles());
             }
         });
-        adopted.send_replace(revision);
+        adopted_revision.send_replace(revision);
         Next::Scheduled
     };
+
     adopt();
     task.spawn_fn(adopt)
 }
 
 fn revisions(catalog: &Catalog) -> Vec<u64> {
     let streams = catalog.list(Kind::Stream, None);
-    let all = streams.chain(catalog.list(Kind::Profile, None));
-    all.map(|(_, one)| one.revision).collect()
+    let resources = streams.chain(catalog.list(Kind::Profile, None));
+    resources.map(|(_, resource)| resource.revision).collect()
 }

@@ -30,8 +30,11 @@ pub struct Grantor<'a> {
 }
 
 impl<'a> Grantor<'a> {
-    pub const fn new(services: &'a Services, rights: &'a Permissions) -> Self {
-        Self { services, rights }
+    pub const fn new(services: &'a Services, permissions: &'a Permissions) -> Self {
+        Self {
+            services,
+            rights: permissions,
+        }
     }
 
     pub fn check(self, grant: Grant<'_>) -> Result<(), EscalationError> {
@@ -53,6 +56,7 @@ impl<'a> Grantor<'a> {
         if current.is_some() || !self.rights.is_scoped() {
             return Ok(());
         }
+
         // The record would bring the shared certificate into the caller's scope.
         self.check_common_name(id.as_str())?;
         if Box::pin(has_orphaned_data(self.services, id)).await? {
@@ -89,8 +93,11 @@ impl<'a> Grantor<'a> {
         if !certificate.other_devices.is_empty() {
             self.check_many_devices(certificate)?;
         }
+
         let current = self.services.devices.get(id).await?;
-        let attributes = current.as_ref().map(|one| one.record.attributes.clone());
+        let attributes = current
+            .as_ref()
+            .map(|device| device.record.attributes.clone());
         self.check_inline_policies(certificate, id)?;
         let policies = certificate.catalog_policies();
         Ok(self.check_certificate(
@@ -240,16 +247,18 @@ async fn has_orphaned_data(services: &Services, id: &DeviceId) -> Result<bool, S
     services.catalog.read(|catalog| {
         let quoted = format!("\"{id}\"");
         let rollouts = catalog.list(Resource::Rollout, None);
-        let mentions = rollouts.filter(|(_, one)| one.spec.contains(&quoted));
+        let mentions = rollouts.filter(|(_, resource)| resource.spec.contains(&quoted));
         is_target = mentions
-            .filter_map(|(name, one)| catalog.rollout_of(name, one))
+            .filter_map(|(name, resource)| catalog.rollout_of(name, resource))
             .any(|rollout| rollout.definition.targets.devices.contains(&client));
     });
+
     let certificates = certificates::Filter {
         device: Some(id.clone()),
         ..certificates::Filter::default()
     };
     let certificates = services.fleet.certificates(certificates, None, 1).await?;
+
     Ok(is_target
         || !certificates.certificates.is_empty()
         || has_shadows(services, id).await?
@@ -266,6 +275,7 @@ async fn has_shadows(services: &Services, id: &DeviceId) -> Result<bool, Refused
         payload: bytes::Bytes::new(),
         origin: shadow::Origin::Http,
     };
+
     Ok(matches!(
         services.devices.shadow(id, classic).await?,
         Reply::Accepted(_)
@@ -282,12 +292,13 @@ async fn has_executions(services: &Services, client: &ClientId) -> Result<bool, 
     let Ok(executions) = services.fleet.executions() else {
         return Ok(false);
     };
-    for of in [
+
+    for scope in [
         ExecutionScope::CommandsOf(client.clone()),
         ExecutionScope::RolloutsOf(client.clone()),
     ] {
         let listing = Listing {
-            of,
+            of: scope,
             statuses: Vec::new(),
             command: None,
             among: None,
@@ -302,18 +313,17 @@ async fn has_executions(services: &Services, client: &ClientId) -> Result<bool, 
 }
 
 async fn has_retained(services: &Services, id: &DeviceId) -> Result<bool, ServiceError> {
-    let unavailable = |why: &dyn std::fmt::Display| {
-        ServiceError::new(Kind::NotOwner).with_detail(why.to_string())
+    let unavailable = |error: &dyn std::fmt::Display| {
+        ServiceError::new(Kind::NotOwner).with_detail(error.to_string())
     };
-    let (root, prefix) = (
-        format!("umbel/devices/{id}"),
-        format!("umbel/devices/{id}/"),
-    );
+    let root = format!("umbel/devices/{id}");
+    let prefix = format!("umbel/devices/{id}/");
+
     let at_root = services.broker.retained_get(&root).await;
-    let below = services.broker.retained_list(Some(&prefix), 1).await;
-    let below = below.map_err(|why| unavailable(&why))?.messages;
-    Ok(at_root.map_err(|why| unavailable(&why))?.is_some()
-        || below
+    let descendants = services.broker.retained_list(Some(&prefix), 1).await;
+    let descendants = descendants.map_err(|error| unavailable(&error))?.messages;
+    Ok(at_root.map_err(|error| unavailable(&error))?.is_some()
+        || descendants
             .iter()
             .any(|message| message.topic.starts_with(&prefix)))
 }

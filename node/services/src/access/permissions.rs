@@ -14,8 +14,8 @@ use crate::{
 };
 
 /// Restricts a device to its own resources.
-pub fn require_same_device(device: &Caller, id: &str) -> Result<(), ServiceError> {
-    if id == device.device.as_str() {
+pub fn require_same_device(caller: &Caller, id: &str) -> Result<(), ServiceError> {
+    if id == caller.device.as_str() {
         return Ok(());
     }
     let detail = "a device certificate gives access only to the resources of that device";
@@ -24,12 +24,12 @@ pub fn require_same_device(device: &Caller, id: &str) -> Result<(), ServiceError
 
 /// Lets a device read its record, and use its shadows as its policy allows.
 pub fn authorize_device(
-    device: &Caller,
+    caller: &Caller,
     shadow: Option<&str>,
     area: Area,
     verb: Verb,
 ) -> Result<(), ServiceError> {
-    let refused = |detail: &str| Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
+    let forbidden = |detail: &str| Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
     let action = match (area, verb) {
         (Area::Devices, Verb::Read) => return Ok(()),
         (Area::Shadows, Verb::Read) if shadow.is_none() => Action::ListNamedShadowsForThing,
@@ -37,42 +37,44 @@ pub fn authorize_device(
         (Area::Shadows, Verb::Write) => Action::UpdateThingShadow,
         (Area::Shadows, Verb::Delete) => Action::DeleteThingShadow,
         _ => {
-            return refused(
+            return forbidden(
                 "a device certificate allows only reading the device's record and using its shadows",
             );
         },
     };
+
     let shadow = shadow.filter(|name| *name != CLASSIC);
     // The handler rejects an invalid name.
     let shadow = shadow.and_then(|name| ShadowName::parse(name).ok());
-    if device
+    if caller
         .policy
-        .allows_shadow(action, &device.device, shadow.as_ref())
+        .allows_shadow(action, &caller.device, shadow.as_ref())
     {
         Ok(())
     } else {
-        refused("the policy of this device does not allow this request")
+        forbidden("the policy of this device does not allow this request")
     }
 }
 
 /// Limits a caller with a device scope to the sites of those devices.
 pub fn authorize_site(
-    reach: &AccessScope,
+    scope: &AccessScope,
     verb: Verb,
     site: Option<&str>,
 ) -> Result<(), ServiceError> {
-    let may = match site {
-        Some(site) if !reach.covers_site(Verb::Read, site) => {
+    let is_allowed = match site {
+        Some(site) if !scope.covers_site(Verb::Read, site) => {
             return Err(ServiceError::not_found("site", site));
         },
-        Some(site) => reach.covers_site(verb, site),
+        Some(site) => scope.covers_site(verb, site),
         // The list handler filters sites. A new site's name is in the body, which is not visible
         // here.
-        None => verb == Verb::Read || *reach == AccessScope::Everything,
+        None => verb == Verb::Read || *scope == AccessScope::Everything,
     };
-    if may {
+    if is_allowed {
         return Ok(());
     }
+
     let detail = "with a device scope, you can change a site only by its path, and only if the scope includes all devices of that site";
     Err(ServiceError::new(Kind::Forbidden).with_detail(detail))
 }
@@ -80,15 +82,15 @@ pub fn authorize_site(
 /// Returns 404 for a device outside the scope, as for a missing one.
 pub async fn require_in_scope(
     services: &Services,
-    devices: &Selector,
+    selector: &Selector,
     id: &str,
     may_be_new: bool,
 ) -> Result<(), ServiceError> {
-    let hidden = || ServiceError::not_found("device", id);
-    let device = DeviceId::parse(id).map_err(|_no_id| hidden())?;
+    let not_found = || ServiceError::not_found("device", id);
+    let device = DeviceId::parse(id).map_err(|_no_id| not_found())?;
     match services.devices.get(&device).await? {
-        Some(view) if devices.matches(&query_subject(&view)) => Ok(()),
+        Some(view) if selector.matches(&query_subject(&view)) => Ok(()),
         None if may_be_new => Ok(()),
-        Some(_) | None => Err(hidden()),
+        Some(_) | None => Err(not_found()),
     }
 }

@@ -56,13 +56,13 @@ impl Principal {
 
     /// Returns the principal for a bootstrap certificate.
     pub fn with_certificate(common_name: &str) -> Self {
-        let name = Self::claimed(&format!("bootstrap:{common_name}"));
+        let principal = Self::claimed(&format!("bootstrap:{common_name}"));
         match DeviceId::parse(common_name) {
             Ok(id) => Self {
                 by: AuthMethod::Certificate(id),
-                ..name
+                ..principal
             },
-            Err(_) => name,
+            Err(_) => principal,
         }
     }
 

@@ -54,6 +54,7 @@ impl Requester {
         let is_named = !matches!(principal.by, AuthMethod::Local | AuthMethod::Anonymous);
         let is_administrator = principal.by != AuthMethod::Anonymous
             && principal.rights.scope(users, Verb::Write) == AccessScope::Everything;
+
         Self {
             name: is_named.then(|| Arc::clone(&principal.name)),
             reserve: if is_administrator {
@@ -193,14 +194,18 @@ pub struct Permit {
 
 impl Pool {
     /// Each reserve has `reserved` units in addition to `size`.
-    pub fn new(shares: Shares, (size, reserved): (usize, usize), exhausted: &'static str) -> Self {
+    pub fn new(
+        shares: Shares,
+        (size, reserved): (usize, usize),
+        exhausted_message: &'static str,
+    ) -> Self {
         let semaphore = |size: usize| Arc::new(Semaphore::new(size.min(Semaphore::MAX_PERMITS)));
         Self {
             shares,
             shared: semaphore(size),
             administrators: semaphore(reserved),
             logins: semaphore(reserved),
-            exhausted,
+            exhausted: exhausted_message,
         }
     }
 
@@ -221,12 +226,14 @@ impl Pool {
             Reserve::Administrators => Some(&self.administrators),
             Reserve::Logins => Some(&self.logins),
         };
-        let mut parts = std::iter::once(&self.shared).chain(reserve);
-        let permit = parts.find_map(|part| Arc::clone(part).try_acquire_many_owned(amount).ok());
-        let full = || ServiceError::new(Kind::Overloaded).with_detail(self.exhausted);
+
+        let mut semaphores = std::iter::once(&self.shared).chain(reserve);
+        let permit = semaphores
+            .find_map(|semaphore| Arc::clone(semaphore).try_acquire_many_owned(amount).ok());
+        let overloaded = || ServiceError::new(Kind::Overloaded).with_detail(self.exhausted);
         Ok(Permit {
             _share: share,
-            _pool: permit.ok_or_else(full)?,
+            _pool: permit.ok_or_else(overloaded)?,
         })
     }
 }
@@ -240,11 +247,11 @@ pub struct ByteRate {
 
 impl ByteRate {
     pub fn new(quota: Quota, limit: u32, period: Duration) -> Self {
-        let rates = RateLimiter::per(period, limit);
+        let limiter = RateLimiter::per(period, limit);
         Self {
             quota,
             limit,
-            rates,
+            rates: limiter,
         }
     }
 

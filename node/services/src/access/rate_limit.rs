@@ -55,40 +55,42 @@ impl RateLimiter {
         caller: &str,
         now: Instant,
     ) -> Result<RemainingQuota, (RemainingQuota, Duration)> {
-        let each = self.window / self.quota;
-        let mut all = self.buckets.lock();
-        if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
-            all.retain(|_, bucket| !bucket.is_full(now));
+        let cost = self.window / self.quota;
+        let mut buckets = self.buckets.lock();
+        if buckets.len() >= CALLERS_MAX && !buckets.contains_key(caller) {
+            buckets.retain(|_, bucket| !bucket.is_full(now));
         }
-        let caller = if all.len() < CALLERS_MAX || all.contains_key(caller) {
+        let caller = if buckets.len() < CALLERS_MAX || buckets.contains_key(caller) {
             caller
         } else {
             ""
         };
-        let bucket = all
+
+        let bucket = buckets
             .entry(caller.into())
             .or_insert_with(|| TokenBucket::full(now));
-        let taken = bucket.try_take(each, self.window, now);
-        let left = self.remaining(bucket.used(now));
-        taken.map(|()| left).map_err(|wait| (left, wait))
+        let result = bucket.try_take(cost, self.window, now);
+        let remaining = self.remaining(bucket.used(now));
+        result.map(|()| remaining).map_err(|wait| (remaining, wait))
     }
 
     /// Returns the retry delay if the quota is exhausted, without counting a request.
     pub fn retry_after(&self, caller: &str, now: Instant) -> Option<Duration> {
-        let mut copy = *self.buckets.lock().get(caller)?;
-        copy.try_take(self.window / self.quota, self.window, now)
+        let mut bucket = *self.buckets.lock().get(caller)?;
+        bucket
+            .try_take(self.window / self.quota, self.window, now)
             .err()
     }
 
     /// Counts an amount, also beyond the quota. Callers beyond the size of the table are not counted.
     pub fn charge(&self, caller: &str, amount: u32, now: Instant) {
         let cost = self.window.saturating_mul(amount) / self.quota;
-        let mut all = self.buckets.lock();
-        if all.len() >= CALLERS_MAX && !all.contains_key(caller) {
-            all.retain(|_, bucket| !bucket.is_full(now));
+        let mut buckets = self.buckets.lock();
+        if buckets.len() >= CALLERS_MAX && !buckets.contains_key(caller) {
+            buckets.retain(|_, bucket| !bucket.is_full(now));
         }
-        if all.len() < CALLERS_MAX || all.contains_key(caller) {
-            let bucket = all
+        if buckets.len() < CALLERS_MAX || buckets.contains_key(caller) {
+            let bucket = buckets
                 .entry(caller.into())
                 .or_insert_with(|| TokenBucket::full(now));
             bucket.charge(cost, now);

@@ -45,10 +45,10 @@ impl Scope {
     }
 
     /// Rejects a caller with a device scope, because the response counts all devices.
-    pub fn require_unrestricted(&self, what: &str) -> Result<(), ServiceError> {
+    pub fn require_unrestricted(&self, subject: &str) -> Result<(), ServiceError> {
         if self.is_partial() {
             let detail =
-                format!("{what} cover the whole fleet: use credentials without a device scope");
+                format!("{subject} cover the whole fleet: use credentials without a device scope");
             return Err(ServiceError::new(Trouble::Forbidden).with_detail(detail));
         }
         Ok(())
@@ -57,7 +57,7 @@ impl Scope {
     /// Restricts a filter to the scope, so that shard owners omit other devices.
     pub fn narrow(&self, filter: Filter) -> Filter {
         match &self.0 {
-            AccessScope::Devices(devices) => filter.within_scope(devices),
+            AccessScope::Devices(selector) => filter.within_scope(selector),
             AccessScope::Nothing | AccessScope::Everything => filter,
         }
     }
@@ -65,7 +65,7 @@ impl Scope {
     pub fn contains(&self, device: &DeviceView) -> bool {
         match &self.0 {
             AccessScope::Nothing => false,
-            AccessScope::Devices(devices) => devices.matches(&query_subject(device)),
+            AccessScope::Devices(selector) => selector.matches(&query_subject(device)),
             AccessScope::Everything => true,
         }
     }
@@ -75,10 +75,10 @@ impl Scope {
     pub async fn filter_items<T>(
         &self,
         services: &Services,
-        all: Vec<T>,
+        items: Vec<T>,
         name: impl Fn(&T) -> &str,
     ) -> Vec<T> {
-        self.filter_by_device(&services.fleet, all, name).await
+        self.filter_by_device(&services.fleet, items, name).await
     }
 
     /// Like [`Self::filter_items`], for use inside a service.

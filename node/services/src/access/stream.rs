@@ -45,18 +45,20 @@ impl StreamPrincipal {
             // Permissions based on the caller's location cannot change while the node runs.
             return std::future::pending().await;
         }
+
         let mut changes = gatekeeper.changes();
         loop {
             if let Ok(Err(_closed)) = timeout(RECHECK_INTERVAL, changes.changed()).await {
                 sleep(RECHECK_INTERVAL).await;
             }
-            let Ok(now) = gatekeeper.revalidate(&self.0.load()) else {
+
+            let Ok(principal) = gatekeeper.revalidate(&self.0.load()) else {
                 return;
             };
-            if now.rights.scope(area, Verb::Read) == AccessScope::Nothing {
+            if principal.rights.scope(area, Verb::Read) == AccessScope::Nothing {
                 return;
             }
-            self.0.store(Arc::new(now));
+            self.0.store(Arc::new(principal));
         }
     }
 }

@@ -20,19 +20,20 @@ use crate::{
 /// Checks that the caller may read or write all topics of a filter.
 pub async fn authorize_topics(
     services: &Services,
-    who: &Principal,
+    principal: &Principal,
     topics: &str,
     verb: Verb,
 ) -> Result<(), ServiceError> {
-    let mut needs = vec![(Area::Clients, Verb::Write)];
+    let mut required = vec![(Area::Clients, Verb::Write)];
     if topics.starts_with("$aws") {
-        needs.extend([(Area::Shadows, verb), (Area::Devices, verb)]);
+        required.extend([(Area::Shadows, verb), (Area::Devices, verb)]);
         if verb == Verb::Write && topics.ends_with("/delete") {
-            needs.push((Area::Shadows, Verb::Delete));
+            required.push((Area::Shadows, Verb::Delete));
         }
     }
-    for (area, verb) in needs {
-        let scope = Scope(who.rights.scope(area, verb));
+
+    for (area, verb) in required {
+        let scope = Scope(principal.rights.scope(area, verb));
         let device = match device_scope(topics).filter(|_| scope.is_partial()) {
             Some(id) => services.devices.get(&id).await?,
             None => None,
@@ -40,12 +41,13 @@ pub async fn authorize_topics(
         if scope.is_unrestricted() || device.is_some_and(|device| scope.contains(&device)) {
             continue;
         }
+
         let detail = if scope.is_partial() {
             "your device scope allows only topics below `umbel/devices/ID` and `$aws/things/ID` of the devices in it".to_owned()
         } else {
             format!(
                 "{} has no permission to {} {}",
-                who.name,
+                principal.name,
                 verb.as_str(),
                 area.as_str()
             )
@@ -65,19 +67,25 @@ pub async fn scoped_author(
     let Some(device) = device_scope(&message.topic).filter(|_| scope.is_partial()) else {
         return Ok(None);
     };
+
     let streams = services.catalog.read(Catalog::streams);
     let decoded = streams
         .iter()
         .filter_map(|stream| stream.decode_message(message, Author::Trusted));
     let reports = decoded.flat_map(|decoded| decoded.reports);
-    let named: BTreeSet<_> = reports.map(|report| report.device).collect();
-    let (count, named) = (named.len(), Vec::from_iter(named));
-    let own = scope.filter_items(services, named, |id| id.as_str()).await;
-    if own.len() < count {
+    let reported: BTreeSet<_> = reports.map(|report| report.device).collect();
+    let count = reported.len();
+    let reported = Vec::from_iter(reported);
+
+    let in_scope = scope
+        .filter_items(services, reported, |id| id.as_str())
+        .await;
+    if in_scope.len() < count {
         let detail = "the message reports values of a device outside your device scope";
         return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
     }
-    let topics = own
+
+    let topics = in_scope
         .iter()
         .map(|id| (Action::Publish, format!("umbel/devices/{id}/*")));
     let context = policy::Context::new(device.clone().into());

@@ -30,14 +30,15 @@ pub async fn hidden(
     scope: &Scope,
     kind: Kind,
 ) -> Result<BTreeSet<Name>, Refused> {
-    let mut all = Vec::new();
+    let mut resources = Vec::new();
     if is_filtered(scope, kind) {
         services.catalog.read(|catalog| {
-            let listed = catalog.list(kind, None);
-            all.extend(listed.map(|(name, one)| (name.clone(), Arc::clone(one))));
+            let entries = catalog.list(kind, None);
+            resources.extend(entries.map(|(name, stored)| (name.clone(), Arc::clone(stored))));
         });
     }
-    let checks = all.into_iter().map(|(name, resource)| {
+
+    let checks = resources.into_iter().map(|(name, resource)| {
         async move {
             let is_visible = is_visible(services, scope, (kind, &name), &resource).await?;
             Ok::<_, Refused>((!is_visible).then_some(name))
@@ -59,13 +60,15 @@ pub async fn is_visible(
     if !is_filtered(scope, kind) {
         return Ok(true);
     }
+
     let matches_any = async |filter| {
-        let counted = services.devices.count_devices(scope, filter, None).await?;
-        if counted.tally.count == 0 && !counted.missing.is_empty() {
+        let response = services.devices.count_devices(scope, filter, None).await?;
+        if response.tally.count == 0 && !response.missing.is_empty() {
             return Err(Refused::Unavailable);
         }
-        Ok(counted.tally.count > 0)
+        Ok(response.tally.count > 0)
     };
+
     if kind == Kind::Configuration {
         let Some(Configuration {
             device_type, site, ..
@@ -87,6 +90,7 @@ pub async fn is_visible(
         };
         return matches_any(filter).await;
     }
+
     let catalog = &services.catalog;
     let rollout = catalog.read(|catalog| catalog.rollout_of(name, resource));
     let Some(rollout) = rollout else {
@@ -97,12 +101,13 @@ pub async fn is_visible(
     {
         return Ok(true);
     }
-    let named = Vec::from_iter(rollout.definition.targets.devices);
-    for some in named.chunks(TARGET_BATCH_SIZE) {
-        let own = scope
-            .filter_items(services, some.to_vec(), |id| id.as_str())
+
+    let targets = Vec::from_iter(rollout.definition.targets.devices);
+    for batch in targets.chunks(TARGET_BATCH_SIZE) {
+        let in_scope = scope
+            .filter_items(services, batch.to_vec(), |id| id.as_str())
             .await;
-        if !own.is_empty() {
+        if !in_scope.is_empty() {
             return Ok(true);
         }
     }
@@ -119,15 +124,17 @@ pub async fn redacted(
     if kind != Kind::Rollout || !scope.is_partial() {
         return resource;
     }
+
     let mut spec = members(&resource.spec).unwrap_or_default();
     let targets = spec.get("targets").and_then(Json::as_object);
     let mut targets = targets.cloned().unwrap_or_default();
-    let Some(named) = targets.remove("devices") else {
+    let Some(devices) = targets.remove("devices") else {
         return resource;
     };
-    let named = named.one_or_more().to_vec();
-    let own = scope.filter_items(services, named, |id| id.as_str().unwrap_or_default());
-    targets.insert("devices", Json::Array(own.await.into_iter().collect()));
+
+    let devices = devices.one_or_more().to_vec();
+    let in_scope = scope.filter_items(services, devices, |id| id.as_str().unwrap_or_default());
+    targets.insert("devices", Json::Array(in_scope.await.into_iter().collect()));
     spec.insert("targets", Json::Object(targets));
     Arc::new(Resource {
         spec: Json::Object(spec).to_text(),

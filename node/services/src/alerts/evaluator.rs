@@ -61,14 +61,16 @@ impl AlertDefinitions {
     /// Reads only the rules and silences that changed. Returns the names of these rules.
     fn follow(&mut self, catalog: Catalog) -> BTreeSet<Name> {
         let changed = |kind| catalog.changed_since(&self.source, kind);
-        let (rules, silences) = (changed(Kind::AlertRule), changed(Kind::Silence));
+        let changed_rules = changed(Kind::AlertRule);
+        let changed_silences = changed(Kind::Silence);
+
         if self.revision.is_none() {
             self.rules = catalog.alert_rules();
         }
-        for name in &rules {
+        for name in &changed_rules {
             let rule = catalog
                 .get(Kind::AlertRule, name)
-                .and_then(|one| Rule::from_resource(name, one));
+                .and_then(|entry| Rule::from_resource(name, entry));
             self.rules.remove(name);
             self.rules.extend(
                 rule.filter(|rule| !rule.is_disabled)
@@ -78,21 +80,23 @@ impl AlertDefinitions {
         if !changed(Kind::Channel).is_empty() {
             self.channels = catalog.channels();
         }
-        if !silences.is_empty() {
-            let kept = self
+
+        if !changed_silences.is_empty() {
+            let unchanged = self
                 .silences
                 .iter()
-                .filter(|one| !silences.contains(&one.name))
+                .filter(|entry| !changed_silences.contains(&entry.name))
                 .cloned();
-            let new = silences
+            let updated = changed_silences
                 .iter()
                 .filter_map(|name| Silence::from_resource(name, catalog.get(Kind::Silence, name)?));
-            let mut all: Vec<_> = kept.chain(new).collect();
-            all.sort_by(|one, other| one.name.cmp(&other.name));
-            self.silences = all.into();
+            let mut merged: Vec<_> = unchanged.chain(updated).collect();
+            merged.sort_by(|entry, other| entry.name.cmp(&other.name));
+            self.silences = merged.into();
         }
+
         self.source = catalog;
-        rules
+        changed_rules
     }
 }
 
@@ -125,7 +129,7 @@ struct Evaluator {
 }
 
 pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
-    let mut heard = sources.catalog.watch();
+    let mut catalog_changes = sources.catalog.watch();
     let mut evaluator = Evaluator {
         sources,
         sender,
@@ -142,11 +146,12 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
         series: Arc::default(),
         sweep: None,
     };
+
     loop {
         let pause = evaluator.run_once().await;
         tokio::select! {
             () = umbel_storage::polling::sleep(pause) => {},
-            Ok(()) = heard.changed(), if evaluator.is_on_duty => {},
+            Ok(()) = catalog_changes.changed(), if evaluator.is_on_duty => {},
             Some(done) = evaluator.evaluations.join_next_with_id() => evaluator.take_evaluation(done),
             Some(done) = evaluator.attempts.join_next_with_id() => evaluator.take_attempt(done),
         }
@@ -159,22 +164,26 @@ impl Evaluator {
         let Some(store) = self.store_if_evaluator().await else {
             return IDLE_INTERVAL;
         };
+
         self.follow_catalog();
-        while let Some(done) = self.evaluations.try_join_next_with_id() {
-            self.take_evaluation(done);
+        while let Some(result) = self.evaluations.try_join_next_with_id() {
+            self.take_evaluation(result);
         }
+
         let now = self.sources.clock.shared();
         let step = match store.update(|alerts| self.step(alerts, now)).await {
             Ok(step) => step,
-            Err(why) => {
-                self.stall(why);
+            Err(error) => {
+                self.stall(error);
                 return IDLE_INTERVAL;
             },
         };
         self.attempted.clear();
         step.log();
+
         for notification in step.due {
-            let (sender, id) = (Arc::clone(&self.sender), notification.delivery.id);
+            let sender = Arc::clone(&self.sender);
+            let id = notification.delivery.id;
             let task = self
                 .attempts
                 .spawn(async move { sender.send(&notification).await });
@@ -182,12 +191,13 @@ impl Evaluator {
         }
         self.evaluate(&store, step.open);
         self.sweep(now);
+
         let pause = if step.has_work {
             BUSY_INTERVAL
         } else {
             IDLE_INTERVAL
         };
-        let due = self.waiting.values().map(|waiting| waiting.due);
+        let due = self.waiting.values().map(|scheduled| scheduled.due);
         due.map(|due| due.saturating_duration_since(Instant::now()))
             .fold(pause, Duration::min)
     }
@@ -220,16 +230,17 @@ impl Evaluator {
             },
             (true, Some(_)) | (false, None) => {},
         }
+
         self.is_on_duty = store.is_some();
         store
     }
 
     /// Handles a failed commit. No notifications are sent.
-    fn stall(&mut self, why: Refused) {
-        if !self.is_stalled() && !matches!(why, Refused::NotOwner | Refused::Stopping) {
-            tracing::warn!(%why, "cannot store alerts: no notifications are sent until this is fixed");
+    fn stall(&mut self, error: Refused) {
+        if !self.is_stalled() && !matches!(error, Refused::NotOwner | Refused::Stopping) {
+            tracing::warn!(why = %error, "cannot store alerts: no notifications are sent until this is fixed");
         }
-        if why != Refused::NotOwner {
+        if error != Refused::NotOwner {
             self.stalled_at = Some(Instant::now());
         }
         metrics::update_gauges(None);
@@ -244,10 +255,12 @@ impl Evaluator {
         if revision == self.defined.revision {
             return;
         }
+
         let changed = self
             .defined
             .follow(self.sources.catalog.read(Catalog::clone));
         self.defined.revision = revision;
+
         // Evaluate changed rules immediately.
         self.waiting.retain(|name, _| !changed.contains(name));
         self.series
@@ -255,9 +268,9 @@ impl Evaluator {
             .clear(|name| self.defined.rules.contains_key(name));
     }
 
-    fn take_evaluation(&mut self, done: Result<(Id, (Evaluation, ScheduledRule)), JoinError>) {
-        let (task, (evaluation, waiting)) = done.unwrap_or_else(|panic| {
-            let waiting = ScheduledRule {
+    fn take_evaluation(&mut self, result: Result<(Id, (Evaluation, ScheduledRule)), JoinError>) {
+        let (task, (evaluation, scheduled)) = result.unwrap_or_else(|panic| {
+            let scheduled = ScheduledRule {
                 due: Instant::now() + INCOMPLETE_RETRY_DELAY,
                 memory: RuleState::new(self.sources.clock.shared()),
             };
@@ -265,19 +278,20 @@ impl Evaluator {
                 panic.id(),
                 (
                     Evaluation::failed("internal error: see the node's log"),
-                    waiting,
+                    scheduled,
                 ),
             )
         });
+
         let rule = self.evaluating.remove(&task);
         if let Some(rule) = rule.filter(|rule| self.defined.rules.get(&rule.name) == Some(rule)) {
-            self.waiting.insert(rule.name.clone(), waiting);
+            self.waiting.insert(rule.name.clone(), scheduled);
             self.evaluated.push((rule, evaluation));
         }
     }
 
-    fn take_attempt(&mut self, done: Result<(Id, Outcome), JoinError>) {
-        let (task, outcome) = done.unwrap_or_else(|panic| {
+    fn take_attempt(&mut self, result: Result<(Id, Outcome), JoinError>) {
+        let (task, outcome) = result.unwrap_or_else(|panic| {
             (
                 panic.id(),
                 Err(DeliveryError::permanent(
@@ -298,6 +312,7 @@ impl Evaluator {
             ..
         } = &self.defined;
         let mut step = Step::default();
+
         for (id, outcome) in &self.attempted {
             step.attempted
                 .extend(alerts.record_attempt(*id, outcome.clone(), now).cloned());
@@ -308,33 +323,37 @@ impl Evaluator {
             }
         }
         alerts.reconcile(rules, silences, now);
-        let is_busy = |id| self.attempting.values().any(|busy| *busy == id);
+
+        let is_busy = |id| self.attempting.values().any(|delivery| *delivery == id);
         step.due = alerts.dispatch((rules, channels), is_busy, now);
         step.has_work = alerts.has_work();
         step.news = alerts.take_log_events();
+
         for alert in alerts.open() {
             let open = step.open.entry(alert.rule.clone()).or_default();
             open.groups.insert(alert.group.clone());
             let hold = rules.get(&alert.rule).map(|rule| rule.hold);
-            let left = hold.filter(|_| alert.fired_at.is_none());
-            let left = left.and_then(|hold| hold.checked_sub(now.since(alert.since)));
-            open.fires_in = open.fires_in.into_iter().chain(left).min();
+            let remaining = hold.filter(|_| alert.fired_at.is_none());
+            let remaining = remaining.and_then(|hold| hold.checked_sub(now.since(alert.since)));
+            open.fires_in = open.fires_in.into_iter().chain(remaining).min();
         }
         for (rule, open) in &mut step.open {
             open.tracked = alerts.tracked(rule);
         }
+
         metrics::update_gauges((!self.is_stalled()).then_some(alerts));
         step
     }
 
     /// Begins the evaluations that are due.
     fn evaluate(&mut self, store: &AlertStore, mut open: BTreeMap<Name, OpenAlerts>) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let busy: BTreeSet<_> = self
             .evaluating
             .values()
             .map(|rule| rule.name.clone())
             .collect();
+
         for rule in self
             .defined
             .rules
@@ -342,22 +361,23 @@ impl Evaluator {
             .filter(|rule| !busy.contains(&rule.name))
         {
             let open = open.remove(&rule.name).unwrap_or_default();
-            if let Some(waiting) = self.waiting.get_mut(&rule.name) {
+            if let Some(scheduled) = self.waiting.get_mut(&rule.name) {
                 // Fire the alert as soon as its hold period ends, not up to a whole interval later.
-                waiting.due = open
-                    .fires_in
-                    .map_or(waiting.due, |left| waiting.due.min(began + left));
-                if waiting.due > began {
+                scheduled.due = open.fires_in.map_or(scheduled.due, |remaining| {
+                    scheduled.due.min(started_at + remaining)
+                });
+                if scheduled.due > started_at {
                     continue;
                 }
             }
-            let remembered = self
+
+            let previous_state = self
                 .waiting
                 .remove(&rule.name)
-                .map(|waiting| waiting.memory);
-            let mut memory =
-                remembered.unwrap_or_else(|| RuleState::new(self.sources.clock.shared()));
-            let question = EvaluationRequest {
+                .map(|scheduled| scheduled.memory);
+            let mut state =
+                previous_state.unwrap_or_else(|| RuleState::new(self.sources.clock.shared()));
+            let request = EvaluationRequest {
                 store: store.clone(),
                 rule: rule.clone(),
                 silences: Arc::clone(&self.defined.silences),
@@ -365,19 +385,20 @@ impl Evaluator {
                 tracked: open.tracked,
                 series: Arc::clone(&self.series),
             };
+
             let sources = Arc::clone(&self.sources);
             let task = self.evaluations.spawn(async move {
-                let evaluation = sources.evaluate(&question, &mut memory).await;
-                let every = question.rule.every;
+                let evaluation = sources.evaluate(&request, &mut state).await;
+                let interval = request.rule.every;
                 let pause = evaluation
                     .incomplete
                     .as_ref()
-                    .map_or(every, |_| every.min(INCOMPLETE_RETRY_DELAY));
+                    .map_or(interval, |_| interval.min(INCOMPLETE_RETRY_DELAY));
                 (
                     evaluation,
                     ScheduledRule {
-                        due: began + pause,
-                        memory,
+                        due: started_at + pause,
+                        memory: state,
                     },
                 )
             });
@@ -424,16 +445,19 @@ impl Step {
         for (alert, headline) in &self.news {
             tracing::info!(alert, headline, "alert changed");
         }
-        for one in &self.attempted {
-            let (channel, delivery, error) = (one.channel.as_str(), one.id, one.error.as_deref());
-            match one.status {
+
+        for attempt in &self.attempted {
+            let channel = attempt.channel.as_str();
+            let delivery = attempt.id;
+            let error = attempt.error.as_deref();
+            match attempt.status {
                 DeliveryStatus::Delivered => {
                     tracing::info!(channel, delivery, "notification delivered");
                 },
                 DeliveryStatus::Failed => {
                     tracing::warn!(channel, delivery, error, "notification failed; giving up");
                 },
-                DeliveryStatus::Sending if one.attempts == 1 => {
+                DeliveryStatus::Sending if attempt.attempts == 1 => {
                     tracing::warn!(channel, delivery, error, "notification failed; will retry");
                 },
                 DeliveryStatus::Sending => {},
@@ -443,16 +467,18 @@ impl Step {
 }
 
 async fn delete_old_silences(catalog: Arc<CatalogStore>, now: Timestamp) {
-    let old = catalog.read(|catalog| {
-        let all = catalog.list(Kind::Silence, None);
-        let old = all.filter(|(name, resource)| {
+    let expired = catalog.read(|catalog| {
+        let silences = catalog.list(Kind::Silence, None);
+        let expired = silences.filter(|(name, resource)| {
             Silence::from_resource(name, resource)
-                .is_some_and(|one| now.since(one.ends_at) > SILENCE_RETENTION)
+                .is_some_and(|silence| now.since(silence.ends_at) > SILENCE_RETENTION)
         });
-        old.map(|(name, resource)| (name.clone(), resource.revision))
+        expired
+            .map(|(name, resource)| (name.clone(), resource.revision))
             .collect::<Vec<_>>()
     });
-    for (name, revision) in old {
+
+    for (name, revision) in expired {
         let change = Change {
             kind: Kind::Silence,
             name,

@@ -50,15 +50,17 @@ pub(super) fn update_gauges(alerts: Option<&Alerts>) {
     gauge!(EVALUATOR).set(u8::from(alerts.is_some()));
     gauge!(INCOMPLETE).set(number(alerts.map_or(0, |alerts| alerts.problems().count())));
     gauge!(FAILING).set(number(alerts.map_or(0, Alerts::failing_channels)));
+
     for state in State::ALL
         .into_iter()
         .filter(|state| *state != State::Resolved)
     {
         for severity in Severity::ALL {
             let open = alerts.into_iter().flat_map(Alerts::open);
-            let those = open.filter(|one| (one.state(), one.severity) == (state, severity));
+            let matching =
+                open.filter(|alert| (alert.state(), alert.severity) == (state, severity));
             gauge!(ALERTS, "state" => state.as_str(), "severity" => severity.as_str())
-                .set(number(those.count()));
+                .set(number(matching.count()));
         }
     }
 }
@@ -71,17 +73,21 @@ impl Series {
     /// Updates a rule's gauges. Groups that no longer exist are set to zero.
     pub(super) fn show(&mut self, rule: &Name, groups: &GroupCounts) {
         let room = SERIES_MAX.saturating_sub(self.0.values().map(BTreeSet::len).sum());
-        let shown = self.0.entry(rule.clone()).or_default();
-        let room = room.min(SERIES_OF_RULE_MAX.saturating_sub(shown.len()));
-        let new = groups.counts.keys().filter(|group| !shown.contains(*group));
-        let new: Vec<_> = new.take(room).cloned().collect();
-        shown.extend(new);
-        for group in &*shown {
+        let exported = self.0.entry(rule.clone()).or_default();
+        let room = room.min(SERIES_OF_RULE_MAX.saturating_sub(exported.len()));
+        let new_groups = groups
+            .counts
+            .keys()
+            .filter(|group| !exported.contains(*group));
+        let new_groups: Vec<_> = new_groups.take(room).cloned().collect();
+        exported.extend(new_groups);
+
+        for group in &*exported {
             let count = groups.counts.get(group);
             set(
                 rule,
                 group,
-                count.map_or((0, 0), |one| (one.population, one.affected)),
+                count.map_or((0, 0), |counts| (counts.population, counts.affected)),
             );
         }
     }

@@ -31,9 +31,9 @@ pub fn check(
     now: Timestamp,
 ) -> Result<(), ChangeError> {
     // The catalog reports other errors when it applies the change.
-    if let Ok(Decision::Put(made)) = catalog.read(|catalog| decide(catalog, change, 0, now))
+    if let Ok(Decision::Put(resource)) = catalog.read(|catalog| decide(catalog, change, 0, now))
         && let Some(Condition::Devices(rule)) =
-            Rule::from_resource(&change.name, &made).map(|rule| rule.condition)
+            Rule::from_resource(&change.name, &resource).map(|rule| rule.condition)
     {
         rule.check_indexed(fields).map_err(ChangeError::Invalid)?;
     }

@@ -46,15 +46,15 @@ impl Sender {
 
     /// Uses this node's address for links, unless it listens on the unspecified address.
     pub(crate) fn link_to(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) {
-        let url = |scheme, at: SocketAddr| {
-            (!at.ip().is_unspecified()).then(|| format!("{scheme}://{at}"))
+        let url = |scheme, address: SocketAddr| {
+            (!address.ip().is_unspecified()).then(|| format!("{scheme}://{address}"))
         };
-        let own = match api {
+        let console_url = match api {
             Some(api) => url("https", api),
             None => http.and_then(|http| url("http", http)),
         };
-        if let Some(own) = own {
-            self.console_url.get_or_init(|| own);
+        if let Some(console_url) = console_url {
+            self.console_url.get_or_init(|| console_url);
         }
     }
 
@@ -79,27 +79,38 @@ impl Sender {
             .catalog
             .read(|catalog| catalog.get(Kind::Channel, name).cloned());
         let stored = stored.ok_or_else(|| DeliveryError::permanent("the channel was deleted"))?;
-        let opened = secrets::decrypt_secrets(self.catalog.as_ref(), Kind::Channel, name, &stored);
-        let opened = opened.map_err(|unopened| DeliveryError::transient(unopened.to_string()))?;
-        Channel::from_resource(name, &opened)
-            .map_err(|fault| DeliveryError::permanent(fault.detail))
+        let decrypted =
+            secrets::decrypt_secrets(self.catalog.as_ref(), Kind::Channel, name, &stored);
+        let decrypted = decrypted.map_err(|error| DeliveryError::transient(error.to_string()))?;
+        Channel::from_resource(name, &decrypted)
+            .map_err(|error| DeliveryError::permanent(error.detail))
     }
 
     pub(super) async fn test(&self, channel: &Name) -> Option<Delivery> {
         let stored = self
             .catalog
             .read(|catalog| catalog.get(Kind::Channel, channel).cloned())?;
+
         let title = format!("[TEST] Test notification from Umbel for the channel {channel}");
-        let mut test = Notification {
+        let mut notification = Notification {
             delivery: Delivery::new(channel.clone(), &title, self.clock.shared()),
             alerts: Vec::new(),
         };
-        test.delivery.revision = stored.revision;
-        let outcome = self.send(&test).await;
-        let once = outcome.map_err(|failure| DeliveryError::permanent(failure.detail));
-        test.delivery.record_attempt(once, self.clock.shared());
+        notification.delivery.revision = stored.revision;
+
+        let outcome = self.send(&notification).await;
+        let final_outcome = outcome.map_err(|error| DeliveryError::permanent(error.detail));
+        notification
+            .delivery
+            .record_attempt(final_outcome, self.clock.shared());
+
         // Return the result even if the cluster cannot record it.
-        let recorded = async { self.router.alerts()?.record(test.delivery.clone()).await };
-        Some(recorded.await.unwrap_or(test.delivery))
+        let recorded = async {
+            self.router
+                .alerts()?
+                .record(notification.delivery.clone())
+                .await
+        };
+        Some(recorded.await.unwrap_or(notification.delivery))
     }
 }

@@ -67,7 +67,8 @@ impl AlertService {
     /// Starts the evaluator. Notifications link to the console at the HTTPS address `api`, or else at `http`.
     pub fn start(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) -> TaskHandle {
         self.sender.link_to(api, http);
-        let (sources, sender) = (Arc::new(self.sources.clone()), Arc::clone(&self.sender));
+        let sources = Arc::new(self.sources.clone());
+        let sender = Arc::clone(&self.sender);
         let evaluate = move || evaluator::run(Arc::clone(&sources), Arc::clone(&sender));
         tokio::spawn(restarting("alert_evaluator", tokio::time::sleep, evaluate)).into()
     }
@@ -75,23 +76,24 @@ impl AlertService {
     /// Unlike the evaluator, this reports clear groups too, and exports no metrics.
     async fn preview_devices(
         &self,
-        question: &EvaluationRequest,
+        request: &EvaluationRequest,
         rule: &DeviceRule,
     ) -> Result<Preview, Refused> {
-        let probe = match self.sources.probe(question, rule) {
+        let probe = match self.sources.probe(request, rule) {
             Ok(probe) => probe,
-            Err(why) => {
+            Err(reason) => {
                 return Ok(Preview {
-                    evaluation: Evaluation::failed(why),
+                    evaluation: Evaluation::failed(reason),
                     metric_devices: None,
                 });
             },
         };
-        let (groups, missing) = question.store.survey(&probe, &question.tracked).await?;
-        let all = groups.counts.keys().cloned().collect();
+
+        let (groups, missing) = request.store.survey(&probe, &request.tracked).await?;
+        let all_groups = groups.counts.keys().cloned().collect();
         Ok(Preview {
-            evaluation: rule.evaluate(groups, missing, &mut GroupSizes::default(), &all),
-            metric_devices: metric_devices(&question.store, probe).await,
+            evaluation: rule.evaluate(groups, missing, &mut GroupSizes::default(), &all_groups),
+            metric_devices: metric_devices(&request.store, probe).await,
         })
     }
 
@@ -127,7 +129,7 @@ impl AlertService {
     pub fn preview(&self, rule: Rule) -> BoxFuture<'_, Result<Preview, Refused>> {
         Box::pin(async move {
             let sources = &self.sources;
-            let question = EvaluationRequest {
+            let request = EvaluationRequest {
                 store: sources.router.alerts()?,
                 rule,
                 silences: sources.catalog.read(|catalog| catalog.silences().into()),
@@ -135,13 +137,14 @@ impl AlertService {
                 tracked: BTreeSet::new(),
                 series: Arc::default(),
             };
-            if let Condition::Devices(rule) = &question.rule.condition {
-                return self.preview_devices(&question, rule).await;
+            if let Condition::Devices(rule) = &request.rule.condition {
+                return self.preview_devices(&request, rule).await;
             }
+
             // As if the rule had always existed: a new rule would first wait for a silent stream.
-            let mut memory = RuleState::new(Timestamp::default());
+            let mut state = RuleState::new(Timestamp::default());
             Ok(Preview {
-                evaluation: sources.evaluate(&question, &mut memory).await,
+                evaluation: sources.evaluate(&request, &mut state).await,
                 metric_devices: None,
             })
         })
@@ -149,7 +152,7 @@ impl AlertService {
 }
 
 async fn metric_devices(store: &AlertStore, probe: Probe) -> Option<u64> {
-    let concern = DeviceCondition::Metric {
+    let condition = DeviceCondition::Metric {
         name: probe.concern.metric()?.to_owned(),
         bound: ANY_VALUE,
         max_age: ANY_AGE,
@@ -157,7 +160,7 @@ async fn metric_devices(store: &AlertStore, probe: Probe) -> Option<u64> {
     let probe = Probe {
         among: probe.among,
         by: None,
-        concern,
+        concern: condition,
     };
     let (groups, missing) = store.survey(&probe, &BTreeSet::new()).await.ok()?;
     (missing == 0).then(|| groups.counts.values().map(|count| count.affected).sum())

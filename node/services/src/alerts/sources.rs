@@ -80,24 +80,24 @@ pub(super) struct EvaluationRequest {
 impl Sources {
     pub(super) async fn evaluate(
         &self,
-        question: &EvaluationRequest,
-        memory: &mut RuleState,
+        request: &EvaluationRequest,
+        state: &mut RuleState,
     ) -> Evaluation {
         let now = self.clock.shared();
-        let evaluated = match &question.rule.condition {
-            Condition::Devices(rule) => self.devices(question, rule, memory).await,
-            Condition::Stream(name, silent_for) => self.stream(name, *silent_for, memory).await,
-            Condition::Rollout => Ok(self.rollouts(&question.open, memory)),
+        let result = match &request.rule.condition {
+            Condition::Devices(rule) => self.devices(request, rule, state).await,
+            Condition::Stream(name, silent_for) => self.stream(name, *silent_for, state).await,
+            Condition::Rollout => Ok(self.rollouts(&request.open, state)),
             Condition::RolloutFailures => self
-                .rollout_failures(&question.open, memory)
+                .rollout_failures(&request.open, state)
                 .await
                 .map_err(unserved),
-            Condition::Certificate(within) => {
-                self.certificates(*within, now).await.map_err(unserved)
+            Condition::Certificate(window) => {
+                self.certificates(*window, now).await.map_err(unserved)
             },
             Condition::Node => {
                 let (mut evaluation, loss) =
-                    tokio::join!(self.nodes(), Box::pin(self.rule_loss(memory)));
+                    tokio::join!(self.nodes(), Box::pin(self.rule_loss(state)));
                 evaluation.findings.extend(loss);
                 evaluation.findings.extend(self.backups().await);
                 evaluation.findings.extend(self.firmware().await);
@@ -106,42 +106,44 @@ impl Sources {
             Condition::Sink(max_lag) => Ok(self.sinks(*max_lag).await),
             Condition::Site(max_lag) => self.sites(*max_lag, now).await.map_err(unserved),
         };
-        evaluated.unwrap_or_else(Evaluation::failed)
+        result.unwrap_or_else(Evaluation::failed)
     }
 
     pub(super) fn probe(
         &self,
-        question: &EvaluationRequest,
+        request: &EvaluationRequest,
         rule: &DeviceRule,
     ) -> Result<Probe, String> {
-        let (name, now) = (&question.rule.name, self.clock.shared());
+        let name = &request.rule.name;
+        let now = self.clock.shared();
         rule.check_indexed(&self.shadow_fields)
-            .map_err(|fault| fault.detail)?;
+            .map_err(|error| error.detail)?;
         let probe = self
             .catalog
-            .read(|catalog| rule.probe(name, catalog, &question.silences, now));
+            .read(|catalog| rule.probe(name, catalog, &request.silences, now));
         probe.map_err(|error| error.cause)
     }
 
     async fn devices(
         &self,
-        question: &EvaluationRequest,
+        request: &EvaluationRequest,
         rule: &DeviceRule,
-        memory: &mut RuleState,
+        state: &mut RuleState,
     ) -> Result<Evaluation, String> {
-        let (name, now) = (&question.rule.name, self.clock.shared());
-        let probe = self.probe(question, rule)?;
-        let (groups, missing) = question
+        let name = &request.rule.name;
+        let now = self.clock.shared();
+        let probe = self.probe(request, rule)?;
+        let (groups, missing) = request
             .store
-            .survey(&probe, &question.tracked)
+            .survey(&probe, &request.tracked)
             .await
             .map_err(unserved)?;
         if missing == 0 {
-            question.series.lock().show(name, &groups);
+            request.series.lock().show(name, &groups);
         }
-        let mut evaluation =
-            rule.evaluate(groups, missing, &mut memory.populations, &question.open);
-        evaluation.mention_maintenance(name, &question.silences, now);
+
+        let mut evaluation = rule.evaluate(groups, missing, &mut state.populations, &request.open);
+        evaluation.mention_maintenance(name, &request.silences, now);
         Ok(evaluation)
     }
 
@@ -149,50 +151,53 @@ impl Sources {
         &self,
         name: &Name,
         silent_for: Duration,
-        memory: &mut RuleState,
+        state: &mut RuleState,
     ) -> Result<Evaluation, String> {
         let statuses = self.router.stream_statuses().await;
         let status = statuses.streams.get(name.as_str());
         let status = status.ok_or_else(|| format!("the stream `{name}` does not exist"))?;
-        memory.last_message_at = memory.last_message_at.max(status.last_message_at);
+        state.last_message_at = state.last_message_at.max(status.last_message_at);
+
         let now = self.clock.shared();
         // An unreachable node may have seen a later message before this node started evaluating.
-        let last = memory.last_message_at;
-        let last = last.filter(|last| statuses.missing.is_empty() || now.since(*last) < silent_for);
+        let last_message_at = state.last_message_at;
+        let last_message_at = last_message_at.filter(|last_message_at| {
+            statuses.missing.is_empty() || now.since(*last_message_at) < silent_for
+        });
         let finding = Finding::for_stream(
             (name.as_str(), silent_for),
-            last,
-            now.since(memory.since),
+            last_message_at,
+            now.since(state.since),
             now,
         );
         Ok(Evaluation::from_iter([finding]))
     }
 
-    fn reload_rollouts(&self, memory: &mut RuleState) {
+    fn reload_rollouts(&self, state: &mut RuleState) {
         let revision = *self.catalog.watch().borrow();
-        if memory.rollouts.revision() != revision {
-            memory.rollouts = self
+        if state.rollouts.revision() != revision {
+            state.rollouts = self
                 .catalog
-                .read(|catalog| memory.rollouts.updated(catalog, revision));
+                .read(|catalog| state.rollouts.updated(catalog, revision));
         }
     }
 
     async fn rollout_failures(
         &self,
         open: &BTreeSet<String>,
-        memory: &mut RuleState,
+        state: &mut RuleState,
     ) -> Result<Evaluation, Refused> {
-        self.reload_rollouts(memory);
-        let rollouts = memory
+        self.reload_rollouts(state);
+        let rollouts = state
             .rollouts
             .with_availability(&self.cluster.0.artifacts.availability());
         let now = self.clock.shared();
 
-        let outdated = memory.failures.outdated(&rollouts, now);
+        let outdated = state.failures.outdated(&rollouts, now);
         for batch in outdated.chunks(PROGRESS_BATCH_SIZE) {
             let progress = self.router.executions()?.progress(batch).await?;
             for (rollout, progress) in batch.iter().zip(progress) {
-                memory
+                state
                     .failures
                     .record(rollout, progress.observed.counts, now);
             }
@@ -200,30 +205,33 @@ impl Sources {
 
         let findings = rollouts
             .iter()
-            .map(|rollout| memory.failures.finding(rollout, now));
+            .map(|rollout| state.failures.finding(rollout, now));
         Ok(findings
             .filter(|finding| finding.level != Level::Clear || open.contains(&finding.group))
             .collect())
     }
 
-    fn rollouts(&self, open: &BTreeSet<String>, memory: &mut RuleState) -> Evaluation {
-        self.reload_rollouts(memory);
+    fn rollouts(&self, open: &BTreeSet<String>, state: &mut RuleState) -> Evaluation {
+        self.reload_rollouts(state);
         let now = self.clock.shared();
-        let all = memory.rollouts.iter();
-        let found = all.map(|rollout| Finding::for_rollout(rollout, DRIVER_ACTOR, now));
-        found
-            .filter(|one| one.level != Level::Clear || open.contains(&one.group))
+        let rollouts = state.rollouts.iter();
+        let findings = rollouts.map(|rollout| Finding::for_rollout(rollout, DRIVER_ACTOR, now));
+        findings
+            .filter(|finding| finding.level != Level::Clear || open.contains(&finding.group))
             .collect()
     }
 
-    async fn certificates(&self, within: Duration, now: Timestamp) -> Result<Evaluation, Refused> {
+    async fn certificates(&self, window: Duration, now: Timestamp) -> Result<Evaluation, Refused> {
         let filter = Filter {
             statuses: vec![Status::Active],
             ends_from: Some(now),
-            ends_before: Some(now + within),
+            ends_before: Some(now + window),
             ..Filter::default()
         };
-        let (mut count, mut devices, mut after) = (0, BTreeSet::new(), None);
+
+        let mut count = 0;
+        let mut devices = BTreeSet::new();
+        let mut after = None;
         loop {
             let page = self
                 .router
@@ -232,16 +240,17 @@ impl Sources {
             for certificate in page
                 .certificates
                 .iter()
-                .filter(|one| one.is_overdue(within, now))
+                .filter(|certificate| certificate.is_overdue(window, now))
             {
                 count += 1;
                 if devices.len() < EXAMPLES_MAX {
                     devices.extend(certificate.device.as_ref().map(ToString::to_string));
                 }
             }
+
             after = page.next;
             if after.is_none() {
-                let finding = Finding::for_certificates(count, Vec::from_iter(devices), within);
+                let finding = Finding::for_certificates(count, Vec::from_iter(devices), window);
                 let finding = Box::pin(self.add_locked_out(finding, now)).await?;
                 return Ok(Evaluation::from_iter([finding]));
             }
@@ -316,32 +325,34 @@ impl Sources {
         if links.is_empty() {
             return Ok(Evaluation::default());
         }
+
         let backlogs = store.backlogs(None, SiteStore::COUNTED_MAX).await?;
-        let found = links.iter().map(|(site, link)| {
+        let findings = links.iter().map(|(site, link)| {
             let backlog = backlogs.get(site).copied().unwrap_or_default();
             Finding::for_site(site, (link, backlog), max_lag, now)
         });
-        Ok(found.collect())
+        Ok(findings.collect())
     }
 
     async fn nodes(&self) -> Evaluation {
         let nodes = self.cluster.nodes().await;
-        let troubles: Vec<_> = nodes.iter().filter_map(describe_unhealthy).collect();
-        let orphans = self.router.unreachable_shards().len();
+        let problems: Vec<_> = nodes.iter().filter_map(describe_unhealthy).collect();
+        let unreachable_shards = self.router.unreachable_shards().len();
+
         let disks = nodes.iter().filter_map(|node| {
             let warning = node
                 .why
                 .iter()
-                .find(|why| why.starts_with(crate::cluster::LOW_DISK_PREFIX))?;
+                .find(|reason| reason.starts_with(crate::cluster::LOW_DISK_PREFIX))?;
             Some(Finding::for_disk(node.id, warning))
         });
         let clickhouse = nodes
             .iter()
             .flat_map(|node| &node.why)
-            .find(|why| why.starts_with(crate::history::clickhouse::WARNING_PREFIX))
+            .find(|reason| reason.starts_with(crate::history::clickhouse::WARNING_PREFIX))
             .map(|warning| Finding::for_history_store(warning));
 
-        let health = Finding::for_nodes(&troubles, nodes.len(), orphans);
+        let health = Finding::for_nodes(&problems, nodes.len(), unreachable_shards);
         std::iter::once(health)
             .chain(disks)
             .chain(clickhouse)
@@ -349,10 +360,10 @@ impl Sources {
     }
 
     /// Remembers the loss, so that a node that stops responding does not resolve the alert.
-    async fn rule_loss(&self, memory: &mut RuleState) -> Option<Finding> {
+    async fn rule_loss(&self, state: &mut RuleState) -> Option<Finding> {
         let latest = rules::last_loss(&self.cluster).await;
-        memory.rule_loss = memory.rule_loss.take().max(latest);
-        let loss = memory.rule_loss.as_ref()?;
+        state.rule_loss = state.rule_loss.take().max(latest);
+        let loss = state.rule_loss.as_ref()?;
         let age = self.clock.shared().since(loss.at);
         Some(Finding::for_rule_loss(
             loss.rule.as_ref().map(Name::as_str),
@@ -372,28 +383,32 @@ impl Sources {
     }
 
     async fn sinks(&self, max_lag: Duration) -> Evaluation {
-        let is_needed = self
+        let has_sinks = self
             .catalog
             .read(|catalog| catalog.list(Kind::Sink, None).next().is_some());
-        if !is_needed {
+        if !has_sinks {
             return Evaluation::default();
         }
-        let (statuses, now) = (self.sinks.statuses().await, self.clock.shared());
-        let found = statuses.found.iter();
-        let found =
-            found.map(|(name, status)| Finding::for_sink(name.as_str(), status, max_lag, now));
+
+        let statuses = self.sinks.statuses().await;
+        let now = self.clock.shared();
+        let findings = statuses.found.iter();
+        let findings =
+            findings.map(|(name, status)| Finding::for_sink(name.as_str(), status, max_lag, now));
+
         // Ignore drained nodes, which may stay away for weeks with their spools.
         let nodes = if statuses.missing.is_empty() {
             Vec::new()
         } else {
             self.cluster.nodes().await
         };
-        let is_missed =
+        let is_missing =
             |node: &&Node| !node.drained && statuses.missing.iter().any(|id| id.0 == node.id);
-        let missed = nodes.iter().find(is_missed);
+        let missing_node = nodes.iter().find(is_missing);
+
         Evaluation {
-            findings: found.collect(),
-            incomplete: missed
+            findings: findings.collect(),
+            incomplete: missing_node
                 .map(|node| format!("node {} did not report the status of its sinks", node.id)),
         }
     }
@@ -407,10 +422,10 @@ fn describe_unhealthy(node: &Node) -> Option<String> {
         NodeState::Degraded => "degraded",
         NodeState::Draining | NodeState::Drained | NodeState::Up => return None,
     };
-    let why = node.why.first().map(|why| format!(" ({why})"));
-    (!node.drained).then(|| format!("node {} is {state}{}", node.id, why.unwrap_or_default()))
+    let reason = node.why.first().map(|reason| format!(" ({reason})"));
+    (!node.drained).then(|| format!("node {} is {state}{}", node.id, reason.unwrap_or_default()))
 }
 
-fn unserved(why: Refused) -> String {
-    format!("a shard is unavailable: {why}")
+fn unserved(error: Refused) -> String {
+    format!("a shard is unavailable: {error}")
 }

@@ -97,18 +97,21 @@ impl Files {
         if let Some(last) = cached() {
             return Ok(last);
         }
-        let turn = Arc::clone(&self.verifying).lock_owned().await;
+
+        let guard = Arc::clone(&self.verifying).lock_owned().await;
         if let Some(last) = cached() {
             return Ok(last);
         }
 
         // The thread stores the result, because the caller may time out first.
-        let verified = Arc::clone(&self.verified);
+        let verifications = Arc::clone(&self.verified);
         let digest = *digest;
         spawn_blocking(move || {
             let verification = Arc::new(Verification::run(&fs::File::open(path)?, digest)?);
-            verified.lock().insert(digest, Arc::clone(&verification));
-            drop(turn);
+            verifications
+                .lock()
+                .insert(digest, Arc::clone(&verification));
+            drop(guard);
             Ok(verification)
         })
         .await?
@@ -135,7 +138,7 @@ impl Files {
         expected: &Digest,
         mut chunks: BoxStream<'_, io::Result<Bytes>>,
     ) -> io::Result<u64> {
-        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+        let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
         let dir = Arc::clone(&self.dir);
         let mut file = spawn_blocking(move || {
             fs::create_dir_all(&dir)?;
@@ -144,7 +147,9 @@ impl Files {
             file.as_file().lock().map(|()| file)
         })
         .await??;
-        let (mut hash, mut size) = (Context::new(&SHA256), 0);
+
+        let mut hash = Context::new(&SHA256);
+        let mut size = 0;
         while let Some(chunk) = chunks.try_next().await? {
             size += chunk.len() as u64;
             if size > BYTES_MAX {
@@ -160,14 +165,16 @@ impl Files {
             })
             .await??;
         }
-        let found = hash.finish();
-        if found.as_ref() != expected {
+
+        let actual = hash.finish();
+        if actual.as_ref() != expected {
             return Err(invalid(format!(
                 "the file has the SHA-256 {}, not {}",
-                hex::encode(found),
+                hex::encode(actual),
                 hex::encode(expected)
             )));
         }
+
         let path = self.path(expected);
         spawn_blocking(move || {
             file.as_file().sync_all()?;
@@ -204,6 +211,7 @@ impl Files {
             Arc::clone(&self.dir),
             used.iter().map(|digest| self.path(digest)).collect(),
         );
+
         spawn_blocking(move || {
             for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
                 let is_old = || {

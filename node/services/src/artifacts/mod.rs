@@ -121,22 +121,22 @@ impl ArtifactStore {
     }
 
     /// Returns the path and query of a download URL that names no device.
-    pub fn sign(&self, name: &Name, until: Timestamp) -> Option<String> {
-        self.sign_for(name, until, |_| None)
+    pub fn sign(&self, name: &Name, expires_at: Timestamp) -> Option<String> {
+        self.sign_for(name, expires_at, |_| None)
     }
 
     fn sign_for(
         &self,
         name: &Name,
-        until: Timestamp,
+        expires_at: Timestamp,
         device: impl FnOnce(&UrlSigner) -> Option<DeviceTag>,
     ) -> Option<String> {
         // A node of release 0.3 rejects a URL that names a device.
         let is_supported = self.broker.upgrade()?.oldest_release() >= Release::V0_4;
-        let signer = self.signer(name, until.seconds())?;
+        let signer = self.signer(name, expires_at.seconds())?;
         let path = SignedPath {
             artifact: name.clone(),
-            expires: until.seconds(),
+            expires: expires_at.seconds(),
             signature: hex::encode(signer.sign(device(&signer).filter(|_| is_supported))),
         };
         Some(path.to_text())

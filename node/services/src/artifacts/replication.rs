@@ -41,13 +41,13 @@ impl NodeRpc for ReadArtifact {
 
     async fn handle(self, cluster: &ClusterService) -> Result<Bytes, String> {
         let range = self.offset..self.offset.saturating_add(self.length.min(CHUNK_BYTES));
-        let read = cluster
+        let result = cluster
             .0
             .artifacts
             .files
             .read(&self.digest, vec![range])
             .await;
-        Ok(read
+        Ok(result
             .map_err(|error| error.to_string())?
             .pop()
             .unwrap_or_default())
@@ -113,6 +113,7 @@ impl NodeRpc for FetchArtifact {
         if is_used {
             return self.fetch(cluster).await.map(|()| true);
         }
+
         match cluster.0.artifacts.files.touch(&self.digest).await {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
             _ => self.fetch(cluster).await.map(|()| true),
@@ -122,16 +123,18 @@ impl NodeRpc for FetchArtifact {
 
 impl FetchArtifact {
     pub(crate) async fn fetch(self, cluster: &ClusterService) -> Result<(), String> {
-        let (Self { digest, size }, store) = (self, &cluster.0.artifacts);
+        let Self { digest, size } = self;
+        let store = &cluster.0.artifacts;
         // The lock may be held for the long fetch of another file.
         if store.files.is_intact(&digest, size).await {
             return Ok(());
         }
 
-        let _turn = store.fetching.lock().await;
+        let _guard = store.fetching.lock().await;
         if store.files.is_intact(&digest, size).await {
             return Ok(());
         }
+
         let mut errors = String::new();
         for peer in all_nodes(cluster).into_iter().skip(1) {
             let chunks = stream::iter(0..size.div_ceil(CHUNK_BYTES)).then(|index| async move {
@@ -154,6 +157,7 @@ impl FetchArtifact {
                 Err(error) => errors = format!("{errors}; node {peer}: {error}"),
             }
         }
+
         Err(format!(
             "cannot get the file of {size} bytes with the SHA-256 {}: upload it with `umbel ctl artifact upload`{errors}",
             hex::encode(digest)
@@ -162,18 +166,20 @@ impl FetchArtifact {
 
     /// Succeeds once a majority of the nodes has the file. Three are enough in any cluster.
     pub(crate) async fn copy_to_quorum(self, cluster: &ClusterService) -> Result<(), String> {
-        let count = (cluster.0.control_plane.map().members().count() / 2 + 1).min(COPIES);
+        let required = (cluster.0.control_plane.map().members().count() / 2 + 1).min(COPIES);
         let mut results = stream::iter(all_nodes(cluster))
             .map(|node| async move { (node, cluster.call(node, self, FETCH_TIMEOUT).await) })
             .buffer_unordered(COPIES);
-        let (mut copies, mut cause) = (0, "too few nodes are running".to_owned());
-        while copies < count {
+
+        let mut copies = 0;
+        let mut cause = "too few nodes are running".to_owned();
+        while copies < required {
             match results.next().await {
                 Some((_, Ok(_))) => copies += 1,
                 Some((node, Err(error))) => cause = format!("node {node}: {error}"),
                 None => {
                     return Err(format!(
-                        "the file is on {copies} of {count} required nodes: {cause}"
+                        "the file is on {copies} of {required} required nodes: {cause}"
                     ));
                 },
             }
@@ -215,15 +221,15 @@ pub(crate) async fn replicate(
     FetchArtifact::from(&artifact)
         .copy_to_quorum(cluster)
         .await
-        .map_err(|why| ChangeError::State(why).into())
+        .map_err(|reason| ChangeError::State(reason).into())
 }
 
 /// Makes sure that `heir` has the files of this node, which is being removed.
-pub(crate) async fn hand_over(cluster: &ClusterService, heir: NodeId) -> Result<(), String> {
+pub(crate) async fn hand_over(cluster: &ClusterService, successor: NodeId) -> Result<(), String> {
     for artifact in cluster.0.artifacts.all() {
         if cluster.0.artifacts.has(&artifact).await {
             cluster
-                .call(heir, FetchArtifact::from(&artifact), FETCH_TIMEOUT)
+                .call(successor, FetchArtifact::from(&artifact), FETCH_TIMEOUT)
                 .await?;
         }
     }
@@ -236,7 +242,8 @@ pub fn start(cluster: &ClusterService) -> TaskHandle {
         .every(SYNC_PERIOD)
         .spawn(cluster.clone(), |cluster| {
             Box::pin(async move {
-                let (store, mut result) = (&cluster.0.artifacts, Ok(Next::Scheduled));
+                let store = &cluster.0.artifacts;
+                let mut result = Ok(Next::Scheduled);
                 for artifact in store.all() {
                     // The fetch handles a file that cannot be opened.
                     drop(store.files.scrub(&artifact.sha256).await);
@@ -244,6 +251,7 @@ pub fn start(cluster: &ClusterService) -> TaskHandle {
                         result = Err(TaskError::Failed(error));
                     }
                 }
+
                 // A stale catalog lacks new artifacts.
                 if umbel_mqtt::broker::CatalogLease::is_current(cluster.0.access.as_ref()) {
                     store

@@ -83,12 +83,14 @@ impl ClusterService {
                     (true, false) => "incomplete",
                     (true, true) => "ok",
                 };
+
                 files.push(ArtifactFile {
                     name: name.to_string(),
                     state: state.to_owned(),
                     missing_on,
                 });
             }
+
             ArtifactStatus {
                 healthy: files.iter().all(|file| file.state == "ok"),
                 summary: summarize(&files),
@@ -111,9 +113,10 @@ fn summarize(files: &[ArtifactFile]) -> String {
             .join(", ");
         match names.count() {
             0 => (!examples.is_empty()).then_some(examples),
-            more => Some(format!("{examples} and {more} more")),
+            omitted => Some(format!("{examples} and {omitted} more")),
         }
     };
+
     if let Some(names) = names("missing") {
         format!(
             "no reachable node has an intact firmware file for {names}: run `umbel ctl artifact upload` again"

@@ -166,6 +166,7 @@ impl ArtifactStore {
         if artifact.device_types.is_empty() {
             return Ok(());
         }
+
         let device = request.device.as_ref().ok_or(WRONG_TYPE)?;
         let access = self
             .access
@@ -176,6 +177,7 @@ impl ArtifactStore {
             .registered_type(device)
             .await
             .map_err(|_unreachable| UNKNOWN_TYPE)?;
+
         self.device_types
             .lock()
             .insert(device.clone(), device_type.clone());

@@ -61,6 +61,7 @@ impl Verification {
             self.checksums.push(crc32fast::hash(&block));
             block.clear();
         }
+
         if hash.finish().as_ref() == self.digest {
             Ok(())
         } else {
@@ -102,9 +103,9 @@ impl Verification {
         if self.is_damaged() {
             return Err(damaged());
         }
-        let index = |offset: u64| usize::try_from(offset).map_err(io::Error::other);
-        let size = index(self.metadata.len())?;
-        let range = index(range.start)?..index(range.end)?;
+        let to_index = |offset: u64| usize::try_from(offset).map_err(io::Error::other);
+        let size = to_index(self.metadata.len())?;
+        let range = to_index(range.start)?..to_index(range.end)?;
         if range.start > range.end || range.end > size {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

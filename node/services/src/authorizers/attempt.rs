@@ -34,13 +34,13 @@ fn http(request: &Parts) -> (BTreeMap<String, String>, String) {
 }
 
 impl Attempt {
-    pub(crate) fn from_mqtt(shown: Credentials<'_>) -> Self {
+    pub(crate) fn from_mqtt(credentials: Credentials<'_>) -> Self {
         Self {
-            address: shown.address,
-            client_id: Some(shown.client_id.to_owned()),
-            username: shown.username.map(str::to_owned),
-            password: shown.password.map(<[u8]>::to_vec),
-            http: shown.upgrade.map(|request| http(&request.0)),
+            address: credentials.address,
+            client_id: Some(credentials.client_id.to_owned()),
+            username: credentials.username.map(str::to_owned),
+            password: credentials.password.map(<[u8]>::to_vec),
+            http: credentials.upgrade.map(|request| http(&request.0)),
         }
     }
 
@@ -76,6 +76,7 @@ impl Attempt {
                 .iter()
                 .map(|(_, query)| query.as_str())
                 .chain(in_username);
+
             // Some SDKs append their metrics after a second `?`.
             let mut pairs = queries
                 .flat_map(|query| query.split(['&', '?']))
@@ -94,6 +95,7 @@ impl Attempt {
                 json!({"headers": headers, "queryString": format!("?{query}")}),
             );
         }
+
         if self.client_id.is_some() {
             let fields = [
                 ("clientId", self.client_id.clone()),
@@ -111,6 +113,7 @@ impl Attempt {
                     .collect(),
             );
         }
+
         let protocols: Value = data.keys().cloned().collect();
         let fields = [
             ("signatureVerified", is_verified.into()),

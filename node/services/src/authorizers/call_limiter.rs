@@ -57,6 +57,7 @@ impl CallLimiter {
             shares: Vec::new(),
             permits: Vec::new(),
         };
+
         let address = address_key(address);
         let mut limits = Vec::new();
         if !user.is_empty() {

@@ -49,6 +49,7 @@ impl Endpoint {
                 "must be an https:// URL without a user name; http:// is allowed only for this machine",
             ));
         }
+
         let keys: Option<_> = definition
             .signing_keys
             .iter()
@@ -62,7 +63,7 @@ impl Endpoint {
                 )
             })?,
             client: WebClient::with_ca(definition.ca.as_deref())
-                .map_err(|why| invalid("ca", &why))?,
+                .map_err(|reason| invalid("ca", &reason))?,
             calls: CallLimiter::new(),
             keys: KeyCache::new(definition.cache_for),
             definition,
@@ -73,6 +74,7 @@ impl Endpoint {
     pub(super) fn aws_event(&self, attempt: &Attempt) -> Result<Value, &'static str> {
         let token_key = self.definition.token_key.as_ref();
         let token = token_key.and_then(|name| attempt.parameter(name));
+
         if !self.signing_keys.is_empty() {
             let token = token
                 .as_ref()
@@ -83,6 +85,7 @@ impl Endpoint {
             let signature = STANDARD
                 .decode(percent_decode(&signature).replace(['\r', '\n'], ""))
                 .or(Err("`x-amz-customauthorizer-signature` is not base64"))?;
+
             if !self
                 .signing_keys
                 .iter()
@@ -91,6 +94,7 @@ impl Endpoint {
                 return Err("none of the `signing_keys` has signed the token");
             }
         }
+
         Ok(attempt.aws_event(token, !self.signing_keys.is_empty()))
     }
 
@@ -145,12 +149,14 @@ impl Endpoint {
         if response.status.is_client_error() && !response.is_transient() {
             return Ok(None);
         }
+
         let fields = if response.status == StatusCode::NO_CONTENT {
             json!({"result": "allow"})
         } else {
             parse(response)?
         };
         let mut decision = Decision::from_http(&fields, attempt.user())?;
+
         // The service has verified the ID of a device. An app could choose a user's name as its ID.
         if let Some(decision) = &mut decision
             && decision.principal.is_empty()
@@ -169,6 +175,7 @@ impl Endpoint {
         if let Some(value) = &self.definition.authorization {
             request = request.header(header::AUTHORIZATION, value);
         }
+
         let request = request
             .body(Full::from(body))
             .map_err(|error| error.to_string())?;
@@ -187,6 +194,7 @@ impl Endpoint {
         let Some(Ok(text)) = attempt.password.as_deref().map(str::from_utf8) else {
             return Err(Refusal::Rejected("the password must be a token".to_owned()));
         };
+
         let expected = ExpectedClaims {
             issuer: &self.definition.issuer,
             audience: &self.definition.audience,

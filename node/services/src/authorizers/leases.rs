@@ -98,7 +98,7 @@ impl Authorizers {
             } else if lease
                 .decision
                 .refresh_after
-                .is_some_and(|after| after <= lease.since.elapsed())
+                .is_some_and(|interval| interval <= lease.since.elapsed())
             {
                 renewals.push((key, lease));
             }
@@ -135,9 +135,17 @@ impl Authorizers {
     }
 
     /// `None` ends the lease. Has no effect if the client has reconnected after `since`.
-    fn replace_decision(&self, key: &LeaseKey, since: Instant, decision: Option<Arc<Decision>>) {
+    fn replace_decision(
+        &self,
+        key: &LeaseKey,
+        renewed_at: Instant,
+        decision: Option<Arc<Decision>>,
+    ) {
         let mut leases = self.leases.lock();
-        let Some(lease) = leases.get_mut(key).filter(|lease| lease.since == since) else {
+        let Some(lease) = leases
+            .get_mut(key)
+            .filter(|lease| lease.since == renewed_at)
+        else {
             return;
         };
         if let Some(decision) = decision {

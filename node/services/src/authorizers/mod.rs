@@ -200,21 +200,22 @@ impl Authorizers {
     /// Returns the changed and deleted authorizers. Their clients must authenticate again.
     pub(crate) fn apply_catalog(&self, catalog: &Catalog) -> Vec<Name> {
         let mut entries = self.entries.write();
-        let mut before = std::mem::take(&mut *entries);
+        let mut old_entries = std::mem::take(&mut *entries);
         for (name, resource) in catalog.list(Kind::Authorizer, None) {
             let Some(definition) = Authorizer::from_resource(resource) else {
                 continue;
             };
+
             let policy = definition
                 .policy
                 .as_ref()
                 .and_then(|name| catalog.get(Kind::Policy, name));
             // Attaching a policy changes its resource, but not its document.
             let document = policy.map(|policy| Kind::Policy.redact(&policy.spec));
-            let previous = before.get(name);
+            let previous = old_entries.get(name);
             let same_spec = previous.filter(|entry| entry.resource.revision == resource.revision);
             if same_spec.is_some_and(|entry| entry.document.as_deref() == document.as_deref()) {
-                entries.extend(before.remove_entry(name));
+                entries.extend(old_entries.remove_entry(name));
                 continue;
             }
 
@@ -238,7 +239,8 @@ impl Authorizers {
             };
             entries.insert(name.clone(), Arc::new(entry));
         }
-        before.into_keys().collect()
+
+        old_entries.into_keys().collect()
     }
 
     /// Returns an enabled authorizer.
@@ -254,6 +256,7 @@ impl Authorizers {
         if let Some(endpoint) = entry.endpoint.get() {
             return Ok(endpoint);
         }
+
         let store = self.store.get().ok_or("the node is starting")?;
         let resource = decrypt_secrets(
             store.as_ref(),
@@ -286,30 +289,33 @@ impl Authorizers {
     }
 
     fn select(&self, attempt: &Attempt, default: Option<&Name>) -> Result<Arc<Entry>, String> {
-        let Some(chosen) = attempt.parameter("x-amz-customauthorizer-name") else {
+        let Some(requested) = attempt.parameter("x-amz-customauthorizer-name") else {
             let name = default.ok_or("neither the client nor the listener names an authorizer")?;
             return self
                 .entry(name)
                 .ok_or_else(|| format!("the authorizer `{name}` does not exist or is disabled"));
         };
-        let entry = Name::parse(&chosen).ok().and_then(|name| self.entry(&name));
+
+        let entry = Name::parse(&requested)
+            .ok()
+            .and_then(|name| self.entry(&name));
         let entry = entry.filter(|entry| entry.is_aws()).ok_or_else(|| {
-            let chosen = truncate_for_display(&chosen);
+            let requested = truncate_for_display(&requested);
             format!(
-                "the client names {chosen:?}, which is not an enabled authorizer of the type `aws`"
+                "the client names {requested:?}, which is not an enabled authorizer of the type `aws`"
             )
         })?;
 
         // Disabling the listener's authorizer must not open the listener to others.
         let entries = self.entries.read();
-        if let Some(own) = default.and_then(|name| entries.get(name))
-            && !own.is_aws()
+        if let Some(default_entry) = default.and_then(|name| entries.get(name))
+            && !default_entry.is_aws()
             && !entry.definition.is_on_all_listeners
             && !self.has_node_of_0_3()
         {
             return Err(format!(
-                "the listener uses the authorizer `{}`; to accept `{chosen}` too, set its `all_listeners`",
-                own.name
+                "the listener uses the authorizer `{}`; to accept `{requested}` too, set its `all_listeners`",
+                default_entry.name
             ));
         }
         Ok(entry)
@@ -324,12 +330,12 @@ impl Authorizers {
 
     async fn decide(&self, entry: &Entry, attempt: &Attempt, purpose: Purpose) -> Outcome {
         let mut outcome = self.check_credentials(entry, attempt, purpose).await;
-        if let Some(until) = outcome.as_ref().ok().and_then(|decision| decision.until)
-            && until <= self.clock.wall()
+        if let Some(expires_at) = outcome.as_ref().ok().and_then(|decision| decision.until)
+            && expires_at <= self.clock.wall()
         {
             outcome = Err(Refusal::Rejected(format!(
                 "the credential expired at {}",
-                until.rfc3339()
+                expires_at.rfc3339()
             )));
         }
         entry.report(&outcome, attempt, purpose);
@@ -351,18 +357,19 @@ impl Authorizers {
         };
         let body = body.map_err(|cause| Refusal::Rejected(cause.to_owned()))?;
 
-        let request = entry.request_hash(&body);
-        let cached = self.cache.lock().get(&request);
+        let request_hash = entry.request_hash(&body);
+        let cached = self.cache.lock().get(&request_hash);
         if let Some(outcome) = cached {
             return outcome;
         }
 
-        let started = Instant::now();
+        let started_at = Instant::now();
         let outcome = endpoint.call(body, attempt, purpose, now).await;
+
         let limits = match &outcome {
             Ok(decision) => [
                 decision.refresh_after,
-                decision.until.map(|until| until.since(now)),
+                decision.until.map(|expires_at| expires_at.since(now)),
             ],
             Err(Refusal::Rejected(_)) => [Some(REJECTION_CACHE_TIME), None],
             Err(Refusal::Undecided(_)) => return outcome,
@@ -373,7 +380,7 @@ impl Authorizers {
             .fold(entry.definition.cache_for, Duration::min);
         self.cache
             .lock()
-            .insert(request, outcome.clone(), started + lifetime);
+            .insert(request_hash, outcome.clone(), started_at + lifetime);
         outcome
     }
 
@@ -417,6 +424,7 @@ pub fn start(services: &Services) -> TaskHandle {
         CACHE_EVICTIONS,
         "Decisions evicted from the full authorizer cache before they expired"
     );
+
     let authorizers = services.identity.authorizers();
     authorizers
         .nodes
@@ -424,6 +432,7 @@ pub fn start(services: &Services) -> TaskHandle {
     authorizers
         .store
         .get_or_init(|| Arc::clone(&services.catalog.store));
+
     let state = (Arc::clone(&services.identity), Arc::clone(&services.broker));
     Task::new("authorizer_refresh")
         .every(REFRESH_PERIOD)

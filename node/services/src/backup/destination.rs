@@ -74,12 +74,13 @@ pub(super) async fn store(
         Destination::Folder(folder) => folder,
         Destination::Bucket(bucket) => return upload(&client(bucket), name, parts).await,
     };
-    let draft = folder.join(format!("{name}{DRAFT_SUFFIX}"));
-    if let Err(error) = write_file(settings, &draft, parts).await {
-        drop(fs::remove_file(&draft).await);
+
+    let temp_path = folder.join(format!("{name}{DRAFT_SUFFIX}"));
+    if let Err(error) = write_file(settings, &temp_path, parts).await {
+        drop(fs::remove_file(&temp_path).await);
         return Err(error);
     }
-    fs::rename(draft, folder.join(name)).await?;
+    fs::rename(temp_path, folder.join(name)).await?;
     Ok(File::open(folder).await?.sync_all().await?)
 }
 
@@ -91,6 +92,7 @@ async fn write_file(settings: &BackupSettings, path: &Path, mut parts: BackupStr
         .open(path)
         .await?;
     let shares_disk = file.metadata().await?.dev() == fs::metadata(&settings.data_dir).await?.dev();
+
     let mut unsynced = 0;
     while let Some(part) = parts.try_next().await? {
         if shares_disk {
@@ -100,6 +102,7 @@ async fn write_file(settings: &BackupSettings, path: &Path, mut parts: BackupStr
                 "the disk of the data directory would fall below `storage.warn_below`: free space, or use another disk"
             );
         }
+
         file.write_all(&part).await?;
         file.flush().await?;
         unsynced += part.len();
@@ -120,6 +123,7 @@ async fn upload(client: &BucketClient, name: &str, mut parts: BackupStream) -> R
         anyhow::Ok(upload.complete().await?)
     };
     let result = transfer.await;
+
     if result.is_err()
         && let Err(error) = upload.abort().await
     {

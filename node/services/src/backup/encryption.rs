@@ -123,6 +123,7 @@ impl<R: Read> Decryptor<R> {
                 .decrypt(read_up_to(&mut input, TAG_BYTES)?, false)
                 .context("this is not the passphrase of the backup, or its header is damaged")?;
         }
+
         Ok(Self {
             input,
             cipher,

@@ -59,9 +59,10 @@ impl Writer {
             }
             match self.write_artifact(&artifact).await {
                 Ok(()) => written.extend([artifact.sha256]),
-                Err(Failed(why)) => {
-                    let why = format!("cannot read the file of the artifact {name}: {why}");
-                    self.omit(Omission::Firmware(name.to_string()), why).await?;
+                Err(Failed(reason)) => {
+                    let reason = format!("cannot read the file of the artifact {name}: {reason}");
+                    self.omit(Omission::Firmware(name.to_string()), reason)
+                        .await?;
                 },
                 Err(error) => return Err(error),
             }
@@ -92,17 +93,17 @@ impl Writer {
     }
 
     /// Ends the open file and fails. A partial backup can then continue.
-    async fn abandon(&self, why: String) -> Result<(), BackupWriteError> {
+    async fn abandon(&self, reason: String) -> Result<(), BackupWriteError> {
         self.write_frame(Frame::Abandoned).await?;
-        Err(Failed(why))
+        Err(Failed(reason))
     }
 
     /// Fails unless the backup is partial.
-    async fn omit(&self, omission: Omission, why: String) -> Result<(), BackupWriteError> {
+    async fn omit(&self, omission: Omission, reason: String) -> Result<(), BackupWriteError> {
         if !self.is_partial() {
-            return Err(Failed(why));
+            return Err(Failed(reason));
         }
-        tracing::warn!(why, "a partial backup leaves out files");
+        tracing::warn!(why = reason, "a partial backup leaves out files");
         self.write_frame(Frame::Omitted(omission)).await
     }
 
@@ -121,7 +122,7 @@ impl Writer {
     /// `before` is the cluster map at the start of the backup.
     pub(super) async fn write_files(
         &self,
-        before: &ClusterMap,
+        initial_map: &ClusterMap,
         extras: Extras,
     ) -> Result<(), BackupWriteError> {
         let map = self.cluster.0.control_plane.map();
@@ -132,20 +133,22 @@ impl Writer {
             else {
                 continue;
             };
+
             let copy = async {
-                check_no_removal(before, &map)?;
+                check_no_removal(initial_map, &map)?;
                 if extras.history {
                     self.write_history(holder, node).await?;
                 }
                 if extras.media && holder == node {
                     self.write_media(node).await?;
                 }
-                check_no_removal(before, &self.cluster.0.control_plane.map())
+                check_no_removal(initial_map, &self.cluster.0.control_plane.map())
             };
+
             match copy.await {
-                Err(Failed(why)) => {
-                    let why = format!("cannot read the files of node {holder}: {why}");
-                    self.omit(Omission::Files(node.0), why).await?;
+                Err(Failed(reason)) => {
+                    let reason = format!("cannot read the files of node {holder}: {reason}");
+                    self.omit(Omission::Files(node.0), reason).await?;
                 },
                 result => result?,
             }
@@ -159,13 +162,14 @@ impl Writer {
                 .cluster
                 .call(holder, ListHistory { origin, stage }, RPC_TIMEOUT);
             for path in paths.await.map_err(Failed)? {
-                let began = Instant::now();
+                let started_at = Instant::now();
                 let result = self.write_history_file(holder, origin, path).await;
+
                 // A node that is down or hangs would fail for each further file too.
-                let responds = self.reaches(holder) && began.elapsed() < RPC_TIMEOUT;
+                let is_responsive = self.reaches(holder) && started_at.elapsed() < RPC_TIMEOUT;
                 match result {
-                    Err(Failed(why)) if responds => {
-                        self.omit(Omission::Files(origin.0), why).await?;
+                    Err(Failed(reason)) if is_responsive => {
+                        self.omit(Omission::Files(origin.0), reason).await?;
                     },
                     result => result?,
                 }
@@ -209,7 +213,8 @@ impl Writer {
     }
 
     async fn write_media(&self, node: NodeId) -> Result<(), BackupWriteError> {
-        let (began, mut after) = (self.cluster.0.clock.shared(), None);
+        let started_at = self.cluster.0.clock.shared();
+        let mut after = None;
         loop {
             let page = self.cluster.call(
                 node,
@@ -220,11 +225,15 @@ impl Writer {
                 RPC_TIMEOUT,
             );
             let page = page.await.map_err(Failed)?;
+
             for (id, bytes) in &page {
                 self.write_media_file(node, *id, *bytes).await?;
             }
             // Uploads continue, so the list may never end.
-            after = page.last().map(|(id, _)| *id).filter(|id| id.at <= began);
+            after = page
+                .last()
+                .map(|(id, _)| *id)
+                .filter(|id| id.at <= started_at);
             if after.is_none() {
                 return Ok(());
             }
@@ -243,11 +252,12 @@ impl Writer {
         };
         let mut checksum = Checksum::default();
         self.write_frame(Frame::File(FileHeader::Media(id))).await?;
+
         while checksum.bytes < bytes {
-            let left = usize::try_from(bytes - checksum.bytes).unwrap_or(usize::MAX);
+            let remaining = usize::try_from(bytes - checksum.bytes).unwrap_or(usize::MAX);
             let part = match self
                 .cluster
-                .read_media(file, checksum.bytes, left.min(CHUNK_BYTES_MAX))
+                .read_media(file, checksum.bytes, remaining.min(CHUNK_BYTES_MAX))
                 .await
             {
                 Ok(part) => part,
@@ -257,14 +267,19 @@ impl Writer {
             checksum.update(&part);
             self.write_frame(Frame::Part(part.into())).await?;
         }
+
         self.write_frame(Frame::FileEnd(checksum)).await
     }
 }
 
 /// A removal moves files, and gives media files IDs that the backed-up events do not know.
-fn check_no_removal(before: &ClusterMap, now: &ClusterMap) -> Result<(), BackupWriteError> {
-    let mut members = before.members().chain(now.members());
-    match members.find(|(id, node)| node.state == NodeState::Leaving || now.is_removed(*id)) {
+fn check_no_removal(
+    initial_map: &ClusterMap,
+    current_map: &ClusterMap,
+) -> Result<(), BackupWriteError> {
+    let mut members = initial_map.members().chain(current_map.members());
+    match members.find(|(id, node)| node.state == NodeState::Leaving || current_map.is_removed(*id))
+    {
         Some((id, _)) => Err(Failed(format!(
             "the removal of node {id} moves files during the backup"
         ))),

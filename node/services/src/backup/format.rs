@@ -218,8 +218,8 @@ impl Frame {
 
 /// Encodes the final frame of an aborted backup, which carries the reason and replaces
 /// [`Frame::End`]. Earlier releases report it as corruption.
-pub fn encode_abort_frame(why: &str) -> Vec<u8> {
-    encode_frame(ABORT_FRAME_KIND, why.as_bytes())
+pub fn encode_abort_frame(reason: &str) -> Vec<u8> {
+    encode_frame(ABORT_FRAME_KIND, reason.as_bytes())
 }
 
 fn encode_frame(kind: u8, body: &[u8]) -> Vec<u8> {
@@ -265,8 +265,9 @@ impl<R: Read> Reader<R> {
         reason = "the end of a backup is a frame, not `None`"
     )]
     pub fn next(&mut self) -> Result<Frame, FormatError> {
-        let at = self.at;
-        let damaged = |detail: String| FormatError::Damaged { at, detail };
+        let offset = self.at;
+        let damaged = |detail: String| FormatError::Damaged { at: offset, detail };
+
         let mut head = [0; FRAME_HEADER_BYTES];
         self.fill(&mut head)?;
         let [kind, a, b, c, d, crc @ ..] = head;
@@ -274,27 +275,29 @@ impl<R: Read> Reader<R> {
         if length > FRAME_BYTES_MAX {
             return Err(damaged(format!("a frame of {length} bytes")));
         }
+
         let mut body = vec![0; length];
         self.fill(&mut body)?;
         if crc32fast::hash(&body) != u32::from_le_bytes(crc) {
             return Err(damaged("the checksum does not match".to_owned()));
         }
+
         Ok(match kind {
-            1 => Frame::Manifest(read(at, &body)?),
-            2 => Frame::Shard(read(at, &body)?),
+            1 => Frame::Manifest(read(offset, &body)?),
+            2 => Frame::Shard(read(offset, &body)?),
             3 => Frame::Part(body),
-            4 => Frame::ShardEnd(read(at, &body)?),
+            4 => Frame::ShardEnd(read(offset, &body)?),
             5 => Frame::Abandoned,
-            6 => Frame::End(read(at, &body)?),
+            6 => Frame::End(read(offset, &body)?),
             ABORT_FRAME_KIND => {
                 return Err(FormatError::Aborted(
                     String::from_utf8_lossy(&body).into_owned(),
                 ));
             },
-            8 => Frame::Key(read(at, &body)?),
-            9 => Frame::File(read(at, &body)?),
-            10 => Frame::FileEnd(read(at, &body)?),
-            11 => Frame::Omitted(read(at, &body)?),
+            8 => Frame::Key(read(offset, &body)?),
+            9 => Frame::File(read(offset, &body)?),
+            10 => Frame::FileEnd(read(offset, &body)?),
+            11 => Frame::Omitted(read(offset, &body)?),
             other => return Err(damaged(format!("unknown kind {other}"))),
         })
     }
@@ -313,17 +316,17 @@ impl<R: Read> Reader<R> {
 }
 
 /// Maps an unexpected EOF to `at_end` and passes other I/O errors through.
-fn map_eof(error: io::Error, at_end: FormatError) -> FormatError {
+fn map_eof(error: io::Error, eof_error: FormatError) -> FormatError {
     if error.kind() == io::ErrorKind::UnexpectedEof {
-        at_end
+        eof_error
     } else {
         error.into()
     }
 }
 
-fn read<T: DeserializeOwned>(at: u64, body: &[u8]) -> Result<T, FormatError> {
+fn read<T: DeserializeOwned>(offset: u64, body: &[u8]) -> Result<T, FormatError> {
     serde_json::from_slice(body).map_err(|error| FormatError::Damaged {
-        at,
+        at: offset,
         detail: error.to_string(),
     })
 }
@@ -388,8 +391,8 @@ mod tests {
     fn an_aborted_backup_reports_the_reason() {
         let mut bytes = encode_file_header(false, Extras::default(), false);
         bytes.extend(encode_abort_frame("shard 3: nobody owns it"));
-        let why = frames(&bytes).unwrap_err().to_string();
-        assert_eq!(why, "no backup was made: shard 3: nobody owns it");
+        let error = frames(&bytes).unwrap_err().to_string();
+        assert_eq!(error, "no backup was made: shard 3: nobody owns it");
     }
 
     #[test]

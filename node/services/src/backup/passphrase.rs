@@ -57,9 +57,13 @@ pub struct PassphraseFile(String);
 
 impl PassphraseFile {
     pub fn read(path: &Path) -> Result<Self> {
-        let shown = || path.display().to_string();
-        let bytes = fs::read(path).with_context(shown)?;
-        Ok(Self(text::decode(&bytes).with_context(shown)?.into_owned()))
+        let display_path = || path.display().to_string();
+        let bytes = fs::read(path).with_context(display_path)?;
+        Ok(Self(
+            text::decode(&bytes)
+                .with_context(display_path)?
+                .into_owned(),
+        ))
     }
 
     /// Returns the first line that is not blank. A line ends with LF, CRLF or CR.
@@ -92,14 +96,14 @@ pub fn check_passphrase(passphrase: &str) -> Result<()> {
 
 pub(super) fn derive_key(passphrase: &str, salt: &[u8]) -> Result<Secret> {
     let mut key = vec![0; 32];
-    let stretched = Argon2::default().hash_password_into(passphrase.as_bytes(), salt, &mut key);
-    stretched.map_err(|error| anyhow::anyhow!("{error}"))?;
+    let result = Argon2::default().hash_password_into(passphrase.as_bytes(), salt, &mut key);
+    result.map_err(|error| anyhow::anyhow!("{error}"))?;
     Ok(Secret::new(key))
 }
 
 fn derive_cipher(passphrase: &str, salt: &[u8]) -> Result<SecretCipher> {
     match SecretCipher::new(&derive_key(passphrase, salt)?) {
-        Some(sealer) => Ok(sealer),
+        Some(cipher) => Ok(cipher),
         None => bail!("cannot derive a key from the passphrase"),
     }
 }

@@ -59,7 +59,8 @@ impl NodeRpc for OpenHistory {
     type Reply = Snapshot<u64>;
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        let (store, readers) = (cluster.store_of(self.origin), &cluster.0.cuts);
+        let store = cluster.store_of(self.origin);
+        let readers = &cluster.0.cuts;
         readers.check_capacity()?;
         Ok(match cluster.0.history.snapshot(store, self.path).await? {
             Snapshot::Open(file) => Snapshot::Open(readers.open(Box::new(file), 0).ticket),

@@ -90,12 +90,14 @@ impl Listing {
                 started_at: at.into(),
             })
         };
+
         let select = |suffix| {
             names
                 .iter()
                 .filter_map(|name| parse(name, suffix))
                 .collect()
         };
+
         Self {
             complete: select(COMPLETE),
             partial: select(PARTIAL),
@@ -117,10 +119,10 @@ impl Listing {
             .iter()
             .rev()
             .enumerate()
-            .filter_map(|(newer, backup)| {
+            .filter_map(|(newer_count, backup)| {
                 let is_outdated =
-                    oldest_kept.is_some_and(|kept| backup.started_at < kept.started_at);
-                (newer >= keep || is_outdated).then_some(backup)
+                    oldest_kept.is_some_and(|oldest| backup.started_at < oldest.started_at);
+                (newer_count >= keep || is_outdated).then_some(backup)
             });
         complete
             .chain(partial)
@@ -174,16 +176,17 @@ impl ClusterService {
     pub fn start_backups(&self, settings: Option<&BackupSettings>) -> Option<TaskHandle> {
         let settings = settings?.clone();
         self.0.backups.enable(&settings);
+
         let period = POLL_INTERVAL.min(settings.every / 2);
         let cluster = self.clone();
-        let repaired = RepairTrigger {
+        let trigger = RepairTrigger {
             completed: Box::new(move || cluster.completed_repairs()),
             seen: self.repair_count(),
             period,
         };
 
         let task = Task::new("scheduled_backup")
-            .on(repaired)
+            .on(trigger)
             .every(period)
             .delayed()
             .backoff(Backoff {
@@ -192,6 +195,7 @@ impl ClusterService {
                 max: period.max(settings.every / 12),
                 jitter: Jitter::None,
             });
+
         let scheduler = Scheduler {
             cluster: self.clone(),
             settings,
@@ -208,7 +212,7 @@ impl Scheduler {
         let error = Box::pin(self.step()).await.err();
         let error = error.map(|error| format!("{}: {error:#}", self.settings.destination));
         self.cluster.0.backups.set_error(error.clone());
-        error.map_or(Ok(Next::Scheduled), |why| Err(TaskError::Failed(why)))
+        error.map_or(Ok(Next::Scheduled), |reason| Err(TaskError::Failed(reason)))
     }
 
     async fn step(&mut self) -> Result<()> {
@@ -236,6 +240,7 @@ impl Scheduler {
         {
             return Ok(());
         }
+
         // The previous leader may have made this interval's backup.
         self.list().await?;
         if !self
@@ -268,6 +273,7 @@ impl Scheduler {
         let file = settings.passphrase_file.clone();
         let passphrase = spawn_blocking(move || file.as_deref().map(read_passphrase).transpose());
         let passphrase = passphrase.await??.map(Secret::new);
+
         let mut parts = self
             .cluster
             .backup(passphrase.clone(), settings.extras, tolerance)

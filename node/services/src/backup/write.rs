@@ -53,6 +53,7 @@ pub fn stream(
     now: Timestamp,
 ) -> BackupStream {
     let (sender, receiver) = mpsc::channel(FRAME_QUEUE_CAPACITY);
+
     // Detached: the task stops when the receiver is dropped.
     drop(tokio::spawn(async move {
         let writer = Writer {
@@ -65,23 +66,30 @@ pub fn stream(
             Err(BackupWriteError::ClientDisconnected) => {
                 tracing::warn!("backup aborted: the client disconnected");
             },
-            Err(BackupWriteError::Failed(why)) => {
-                tracing::warn!(%why, "backup failed");
+            Err(BackupWriteError::Failed(reason)) => {
+                tracing::warn!(why = %reason, "backup failed");
                 let advice = if writer.is_partial() {
                     ""
                 } else {
                     ". To back up only the available data, add --partial"
                 };
-                let told = format!(
-                    "{why}. See `umbel ctl shard list --trouble` and `umbel ctl node list`, and retry when they show no problems{advice}"
+                let message = format!(
+                    "{reason}. See `umbel ctl shard list --trouble` and `umbel ctl node list`, and retry when they show no problems{advice}"
                 );
-                drop(writer.write_bytes(encode_abort_frame(&told)).await);
+
+                drop(writer.write_bytes(encode_abort_frame(&message)).await);
                 // End the stream with an error, so that no client mistakes it for complete.
                 tokio::time::sleep(ABORT_FLUSH_DELAY).await;
-                drop(writer.sender.send(Err(OperatorError::NoQuorum(why))).await);
+                drop(
+                    writer
+                        .sender
+                        .send(Err(OperatorError::NoQuorum(reason)))
+                        .await,
+                );
             },
         }
     }));
+
     Box::pin(futures_util::stream::unfold(
         receiver,
         async |mut receiver| receiver.recv().await.map(|part| (part, receiver)),
@@ -113,15 +121,17 @@ impl Writer {
         let shards = self.cluster.shard_count();
         self.write_bytes(encode_file_header(key.is_some(), extras, self.is_partial()))
             .await?;
+
         let map = self.cluster.0.control_plane.map();
         if (extras.history || extras.media) && !self.is_partial() {
             self.check_file_holders(&map)?;
         }
+
         let histories = self.history_origins(&map).await?;
         let excluded = histories
             .iter()
             .filter(|origin| origin.is_lost || !extras.history);
-        let oldest = self.cluster.0.nodes.oldest_release();
+        let oldest_release = self.cluster.0.nodes.oldest_release();
         let manifest = Manifest {
             cluster: self.cluster.cluster_id(),
             shards,
@@ -132,12 +142,13 @@ impl Writer {
                 .filter_map(|origin| origin.archive.clone())
                 .collect(),
             histories,
-            row_release: (oldest < Release::THIS).then(|| oldest.to_string()),
+            row_release: (oldest_release < Release::THIS).then(|| oldest_release.to_string()),
         };
         self.write_frame(Frame::Manifest(manifest)).await?;
         if let Some(key) = key {
             self.write_frame(Frame::Key(key)).await?;
         }
+
         self.write_shards(shards).await?;
         if self.cluster.has_catalog() {
             self.write_shard(ShardId::META, ATTEMPTS).await?;
@@ -160,12 +171,13 @@ impl Writer {
                     .cluster
                     .owner(shard)
                     .is_some_and(|node| self.reaches(node));
+
             match self
                 .write_shard(shard, if is_down { 1 } else { ATTEMPTS })
                 .await
             {
-                Err(BackupWriteError::Failed(why)) if self.is_partial() => {
-                    tracing::warn!(why, "a partial backup leaves out a shard");
+                Err(BackupWriteError::Failed(reason)) if self.is_partial() => {
+                    tracing::warn!(why = reason, "a partial backup leaves out a shard");
                     has_waited = true;
                     self.write_frame(Frame::Omitted(Omission::Shard(shard.0)))
                         .await?;
@@ -186,7 +198,7 @@ impl Writer {
     }
 
     async fn write_shard(&self, shard: ShardId, attempts: u32) -> Result<(), BackupWriteError> {
-        let mut last = String::new();
+        let mut last_error = String::new();
         for attempt in 0..attempts {
             if attempt > 0 {
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -196,19 +208,23 @@ impl Writer {
                 Err(BackupWriteError::ClientDisconnected) => {
                     return Err(BackupWriteError::ClientDisconnected);
                 },
-                Err(BackupWriteError::Failed(why)) => last = why,
+                Err(BackupWriteError::Failed(reason)) => last_error = reason,
             }
         }
-        Err(BackupWriteError::Failed(format!("shard {shard}: {last}")))
+
+        Err(BackupWriteError::Failed(format!(
+            "shard {shard}: {last_error}"
+        )))
     }
 
     /// Makes one attempt to write a shard, from its header to its end frame or abandonment.
     async fn attempt(&self, shard: ShardId) -> Result<(), BackupWriteError> {
-        let failed = |why: &str| BackupWriteError::Failed(why.to_owned());
+        let failed = |reason: &str| BackupWriteError::Failed(reason.to_owned());
         let owner = self.cluster.owner(shard);
         let node = owner.ok_or_else(|| failed("it has no owner"))?;
+
         // From the meta group, a new cluster needs only the catalog and the revocations.
-        let cut = if shard == ShardId::META {
+        let snapshot = if shard == ShardId::META {
             self.cluster
                 .call(node, SnapshotCatalog, SNAPSHOT_TIMEOUT)
                 .await
@@ -217,14 +233,15 @@ impl Writer {
                 .call(node, SnapshotShard(shard), SNAPSHOT_TIMEOUT)
                 .await
         };
-        let cut = cut.map_err(BackupWriteError::Failed)?;
+        let snapshot = snapshot.map_err(BackupWriteError::Failed)?;
+
         self.write_frame(Frame::Shard(ShardHeader {
             shard: shard.0,
-            index: cut.index,
+            index: snapshot.index,
             node: node.0,
         }))
         .await?;
-        let Checksum { bytes, crc32 } = self.write_parts(node, cut.ticket).await?;
+        let Checksum { bytes, crc32 } = self.write_parts(node, snapshot.ticket).await?;
         let end = ShardEnd {
             shard: shard.0,
             bytes,
@@ -247,11 +264,12 @@ impl Writer {
             };
             let part = match self.cluster.call(node, request, PART_TIMEOUT).await {
                 Ok(part) => part,
-                Err(why) => {
+                Err(reason) => {
                     self.write_frame(Frame::Abandoned).await?;
-                    return Err(BackupWriteError::Failed(why));
+                    return Err(BackupWriteError::Failed(reason));
                 },
             };
+
             checksum.update(&part.bytes);
             if !part.bytes.is_empty() {
                 self.write_frame(Frame::Part(part.bytes.to_vec())).await?;

@@ -49,14 +49,15 @@ impl UploadInfo {
         event: Option<String>,
         activity: Option<String>,
         file_name: &str,
-        unique: &dyn fmt::Display,
+        unique_suffix: &dyn fmt::Display,
     ) -> Result<Self, ServiceError> {
         let event = event.or_else(|| cameras::event_of_file(file_name).map(str::to_owned));
         if matches!(event.as_deref(), Some("." | "..")) {
             let detail = "the event ID cannot be `.` or `..`, because a URL cannot contain it";
             return Err(ServiceError::new(Kind::InvalidRequest).with_detail(detail));
         }
-        let event = EventId::parse(&event.unwrap_or_else(|| format!("upload_{unique}")));
+
+        let event = EventId::parse(&event.unwrap_or_else(|| format!("upload_{unique_suffix}")));
         let invalid = |error| {
             ServiceError::new(Kind::InvalidRequest)
                 .with_detail(format!("invalid event ID: {error}"))
@@ -74,7 +75,7 @@ impl UploadInfo {
         let is_recording = entries
             .iter()
             .any(|entry| matches!(entry, Entry::Segment { .. }));
-        let said = [
+        let fields = [
             (
                 RECORDING_FILE,
                 Some(self.file_name.as_str()).filter(|_| is_recording),
@@ -85,11 +86,12 @@ impl UploadInfo {
                 (*event != self.event).then_some(self.event.as_str()),
             ),
         ];
-        let said = said
+        let fields = fields
             .into_iter()
             .filter_map(|(name, text)| Some((name.to_owned(), text?.into())));
+
         // The values are short, so this cannot fail.
-        Data::from_fields(&said.collect::<Map<_, _>>()).unwrap_or_default()
+        Data::from_fields(&fields.collect::<Map<_, _>>()).unwrap_or_default()
     }
 }
 
@@ -116,8 +118,8 @@ async fn set_kind_after_timeout(store: EventStore, camera: DeviceId, id: EventId
             kind: Some(kind),
             ..EventPart::new(id)
         };
-        if let Err(why) = store.write(&camera, vec![part]).await {
-            tracing::debug!(%why, "cannot set the event's kind from its upload");
+        if let Err(error) = store.write(&camera, vec![part]).await {
+            tracing::debug!(why = %error, "cannot set the event's kind from its upload");
         }
     }
 }
@@ -129,19 +131,20 @@ async fn set_kind_after_timeout(store: EventStore, camera: DeviceId, id: EventId
 /// response.
 async fn find_event_for_recording(
     events: &EventService,
-    about: &UploadInfo,
-    new: &BTreeMap<String, Attachment>,
+    upload: &UploadInfo,
+    attachments: &BTreeMap<String, Attachment>,
 ) -> Result<EventPart, ServiceError> {
     let mut first = None;
-    let later =
-        (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", about.event)).ok());
-    for id in std::iter::once(about.event.clone()).chain(later) {
-        let event = events.store.get(&about.camera, &id).await?;
-        let known = event.map_or_else(|| EventPart::new(id.clone()), |event| event.known);
+    let continuation_ids =
+        (2..=RECORDINGS_MAX).map_while(|n| EventId::parse(&format!("{}-{n}", upload.event)).ok());
+
+    for id in std::iter::once(upload.event.clone()).chain(continuation_ids) {
+        let event = events.store.get(&upload.camera, &id).await?;
+        let stored = event.map_or_else(|| EventPart::new(id.clone()), |event| event.known);
         let (kind, at) = first
-            .get_or_insert_with(|| (known.kind.clone(), known.at))
+            .get_or_insert_with(|| (stored.kind.clone(), stored.at))
             .clone();
-        if attachments_match(events, &known.attachments, new).await {
+        if attachments_match(events, &stored.attachments, attachments).await {
             return Ok(EventPart {
                 kind,
                 at,
@@ -149,6 +152,7 @@ async fn find_event_for_recording(
             });
         }
     }
+
     Err(ServiceError::new(Kind::Conflict).with_detail("the event already has too many recordings"))
 }
 
@@ -156,27 +160,26 @@ async fn find_event_for_recording(
 /// which in CBC depends on all earlier ones. Unreadable data counts as different.
 async fn attachments_match(
     events: &EventService,
-    kept: &BTreeMap<String, Attachment>,
-    new: &BTreeMap<String, Attachment>,
+    stored: &BTreeMap<String, Attachment>,
+    uploaded: &BTreeMap<String, Attachment>,
 ) -> bool {
-    let last_block = |whole: &Attachment| {
-        let size = whole.size.min(BLOCK_BYTES);
-        let offset = whole.offset + whole.size - size;
+    let last_block = |file: &Attachment| {
+        let size = file.size.min(BLOCK_BYTES);
+        let offset = file.offset + file.size - size;
         Attachment {
             offset,
             size,
-            ..whole.clone()
+            ..file.clone()
         }
     };
-    for (name, one) in new {
-        let Some(other) = kept.get(name).filter(|_| name != cameras::THUMBNAIL) else {
+
+    for (name, attachment) in uploaded {
+        let Some(other) = stored.get(name).filter(|_| name != cameras::THUMBNAIL) else {
             continue;
         };
-        let (ends, other_ends) = (
-            events.read(&last_block(one)).await,
-            events.read(&last_block(other)).await,
-        );
-        if one.size != other.size || ends.is_err() || ends != other_ends {
+        let tail = events.read(&last_block(attachment)).await;
+        let other_tail = events.read(&last_block(other)).await;
+        if attachment.size != other.size || tail.is_err() || tail != other_tail {
             return false;
         }
     }
@@ -186,15 +189,17 @@ async fn attachments_match(
 impl CameraService {
     /// Checks a camera's admission. Rejects other kinds of devices, so that this listener cannot
     /// add events to them.
-    pub async fn admit(&self, said: &str) -> Result<DeviceId, ServiceError> {
-        let unknown = || {
-            let shown = umbel_core::json::truncate_for_display(said);
-            ServiceError::not_found("camera", &shown)
+    pub async fn admit(&self, raw_id: &str) -> Result<DeviceId, ServiceError> {
+        let not_found = || {
+            let display_id = umbel_core::json::truncate_for_display(raw_id);
+            ServiceError::not_found("camera", &display_id)
         };
-        let id = cameras::parse_camera_id(said).ok_or_else(unknown)?;
+        let id = cameras::parse_camera_id(raw_id).ok_or_else(not_found)?;
+
         let is_admitted = match self.services.devices.get(&id).await? {
             Some(device) => {
-                let (record, attributes) = (&device.record, &device.record.attributes);
+                let record = &device.record;
+                let attributes = &device.record.attributes;
                 let is_blank =
                     attributes.device_type.is_none() && record.presence == Presence::Never;
                 (self.settings.admits_all || record.listed)
@@ -202,17 +207,17 @@ impl CameraService {
             },
             None => self.settings.admits_all,
         };
-        is_admitted.then_some(id).ok_or_else(unknown)
+        is_admitted.then_some(id).ok_or_else(not_found)
     }
 
     /// Opens the temporary file that receives an upload.
     pub async fn begin_upload(&self) -> Result<Upload, ServiceError> {
-        let nobody =
-            DeviceId::parse(cameras::PROFILE).map_err(|_odd| ServiceError::new(Kind::Internal))?;
+        let placeholder = DeviceId::parse(cameras::PROFILE)
+            .map_err(|_error| ServiceError::new(Kind::Internal))?;
         let events = EventService::from_backend(&self.services)?;
         let file = events
             .media()
-            .upload(&nobody, self.settings.upload_bytes_max)
+            .upload(&placeholder, self.settings.upload_bytes_max)
             .await?;
         Ok(file)
     }
@@ -220,47 +225,49 @@ impl CameraService {
     pub async fn upload_key(&self) -> Result<hmac::Key, ServiceError> {
         let key = self.secrets.upload_key().await;
         key.map_err(
-            |(CameraSecretError::Missing(why) | CameraSecretError::Unavailable(why))| {
-                ServiceError::new(Kind::NoQuorum).with_detail(why)
+            |(CameraSecretError::Missing(reason) | CameraSecretError::Unavailable(reason))| {
+                ServiceError::new(Kind::NoQuorum).with_detail(reason)
             },
         )
     }
 
     /// Returns when the files are durable, and their event is replicated.
-    pub async fn store(&self, about: &UploadInfo, file: Upload) -> Result<(), ServiceError> {
-        let (events, max) = (
-            EventService::from_backend(&self.services)?,
-            self.settings.upload_bytes_max,
-        );
-        let turn = Arc::clone(&self.unpacking).acquire_owned().await;
-        let mut kept = events.media().upload(&about.camera, max).await?;
+    pub async fn store(&self, info: &UploadInfo, file: Upload) -> Result<(), ServiceError> {
+        let events = EventService::from_backend(&self.services)?;
+        let bytes_max = self.settings.upload_bytes_max;
+
+        let permit = Arc::clone(&self.unpacking).acquire_owned().await;
+        let mut media = events.media().upload(&info.camera, bytes_max).await?;
         let unpacked = spawn_blocking(move || {
-            let _turn = turn;
-            unpack(file.reader()?, &mut kept, max).map(|entries| (kept, entries))
+            let _permit = permit;
+            unpack(file.reader()?, &mut media, bytes_max).map(|entries| (media, entries))
         });
-        let (kept, entries) = unpacked
+        let (media, entries) = unpacked
             .await
             .map_err(|_panic| ServiceError::new(Kind::Internal))??;
-        self.register(&about.camera).await?;
-        let kept = kept.finish().await?;
-        let mut part = find_event_for_recording(&events, about, &kept.attachments).await?;
-        part.data = about.data(&part.id, &entries);
+
+        self.register(&info.camera).await?;
+        let media = media.finish().await?;
+        let mut part = find_event_for_recording(&events, info, &media.attachments).await?;
+        part.data = info.data(&part.id, &entries);
         let id = part.id.clone();
-        let unconfirmed = about.activity.clone().filter(|_| part.kind.is_none());
-        let parts = vec![(part, Some(kept))];
-        match events.write(&about.camera, parts).await?.as_deref() {
-            None => Err(ServiceError::not_found("camera", about.camera.as_str())),
-            Some([Outcome::Rejected(why)]) => {
-                let kind = if why.is_full() {
+        let unconfirmed_kind = info.activity.clone().filter(|_| part.kind.is_none());
+
+        let parts = vec![(part, Some(media))];
+        match events.write(&info.camera, parts).await?.as_deref() {
+            None => Err(ServiceError::not_found("camera", info.camera.as_str())),
+            Some([Outcome::Rejected(reason)]) => {
+                let kind = if reason.is_full() {
                     Kind::StorageFull
                 } else {
                     Kind::TooLarge
                 };
-                Err(ServiceError::new(kind).with_detail(why.to_string()))
+                Err(ServiceError::new(kind).with_detail(reason.to_string()))
             },
             Some(_) => {
-                if let Some(kind) = unconfirmed {
-                    let (store, camera) = (events.store, about.camera.clone());
+                if let Some(kind) = unconfirmed_kind {
+                    let store = events.store;
+                    let camera = info.camera.clone();
                     drop(tokio::spawn(set_kind_after_timeout(
                         store, camera, id, kind,
                     )));
@@ -272,11 +279,11 @@ impl CameraService {
 
     /// A camera may upload before it has ever connected.
     async fn register(&self, id: &DeviceId) -> Result<(), ServiceError> {
-        let typed = Bytes::from(format!(r#"{{"type":"{}"}}"#, cameras::PROFILE));
+        let body = Bytes::from(format!(r#"{{"type":"{}"}}"#, cameras::PROFILE));
         let write = match self.services.devices.get(id).await? {
             Some(device) if cameras::is_camera(&device.record.attributes) => return Ok(()),
-            Some(_) => self.services.devices.patch(id, typed, None),
-            None if self.settings.admits_all => self.services.devices.create(id, typed),
+            Some(_) => self.services.devices.patch(id, body, None),
+            None if self.settings.admits_all => self.services.devices.create(id, body),
             None => return Err(ServiceError::not_found("camera", id.as_str())),
         };
         match caller::with_author(Author::new(AuthorKind::Device, id.as_str()), write).await {

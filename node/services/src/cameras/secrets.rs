@@ -47,8 +47,8 @@ struct CertificateAndKey {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn unavailable(why: impl ToString) -> CameraSecretError {
-    CameraSecretError::Unavailable(why.to_string())
+fn unavailable(error: impl ToString) -> CameraSecretError {
+    CameraSecretError::Unavailable(error.to_string())
 }
 
 impl CameraSecrets {
@@ -71,13 +71,14 @@ impl CameraSecrets {
     async fn get_or_issue(&self) -> Result<CertificateAndKey, CameraSecretError> {
         let cipher = SecretCipher::new(&self.cluster_key().await?);
         let cipher = cipher.ok_or_else(|| unavailable("the sealing key cannot be used"))?;
-        let values = self.issuer.router.kv().map_err(unavailable)?;
-        let good = |sealed: Option<&str>| {
-            let pair = serde_json::from_str(&cipher.decrypt(STORAGE_KEY, sealed?)?).ok();
+        let store = self.issuer.router.kv().map_err(unavailable)?;
+
+        let decrypt_if_valid = |encrypted: Option<&str>| {
+            let pair = serde_json::from_str(&cipher.decrypt(STORAGE_KEY, encrypted?)?).ok();
             pair.filter(|pair| self.is_valid(pair))
         };
-        if let Some(pair) = good(
-            values
+        if let Some(pair) = decrypt_if_valid(
+            store
                 .get(STORAGE_KEY)
                 .await
                 .map_err(unavailable)?
@@ -85,26 +86,30 @@ impl CameraSecrets {
         ) {
             return Ok(pair);
         }
-        let _alone = self.making.lock().await;
-        let stored = values.get(STORAGE_KEY).await.map_err(unavailable)?;
-        if let Some(pair) = good(stored.as_deref()) {
+
+        let _guard = self.making.lock().await;
+        let stored = store.get(STORAGE_KEY).await.map_err(unavailable)?;
+        if let Some(pair) = decrypt_if_valid(stored.as_deref()) {
             return Ok(pair);
         }
-        let (pair, ends_at) = self.issue().await?;
+
+        let (pair, expires_at) = self.issue().await?;
         let text = serde_json::to_string(&pair).map_err(unavailable)?;
-        let sealed = cipher.encrypt(STORAGE_KEY, &text);
-        let sealed = sealed.ok_or_else(|| unavailable("the key cannot be encrypted"))?;
+        let encrypted = cipher.encrypt(STORAGE_KEY, &text);
+        let encrypted = encrypted.ok_or_else(|| unavailable("the key cannot be encrypted"))?;
+
         // If another node won the race, use its certificate.
-        let kept = values.swap(STORAGE_KEY, stored, sealed, ends_at).await;
-        let kept = good(kept.map_err(unavailable)?.as_deref());
-        kept.ok_or_else(|| unavailable("this node does not trust the CA that signed it"))
+        let winner = store.swap(STORAGE_KEY, stored, encrypted, expires_at).await;
+        let winner = decrypt_if_valid(winner.map_err(unavailable)?.as_deref());
+        winner.ok_or_else(|| unavailable("this node does not trust the CA that signed it"))
     }
 
     fn is_valid(&self, pair: &CertificateAndKey) -> bool {
         let Ok(der) = CertificateDer::from_pem_slice(pair.certificate.as_bytes()) else {
             return false;
         };
-        let (access, now) = (&self.issuer.access, self.issuer.signers.now());
+        let access = &self.issuer.access;
+        let now = self.issuer.signers.now();
         ValidityPeriod::from_certificate(&der).is_ok_and(|period| now < period.renewal_due())
             && !access.has_revoked(&certificate_id(&der).to_string())
             && access.authorities().validate(&[der], now).is_ok()
@@ -116,6 +121,7 @@ impl CameraSecrets {
         let name = DeviceId::parse(COMMON_NAME).map_err(unavailable)?;
         let key = spawn_blocking(|| NewKey::generate(KeyKind::Rsa2048)).await;
         let key = key.map_err(unavailable)?.map_err(unavailable)?;
+
         let issued = self.issuer.signers.sign(&IssueRequest {
             device: Some(&name),
             request: Some(&key.signing_request().map_err(unavailable)?),
@@ -123,7 +129,8 @@ impl CameraSecrets {
             site: None,
             life: self.issuer.validity.camera,
         });
-        let issued = issued.map_err(|why| CameraSecretError::Missing(why.to_string()))?;
+        let issued = issued.map_err(|error| CameraSecretError::Missing(error.to_string()))?;
+
         let row = parse_certificate_record(
             &issued.certificate.der,
             std::slice::from_ref(&issued.issuer),
@@ -140,6 +147,7 @@ impl CameraSecrets {
             .await;
         let row = row.map_err(unavailable)?;
         tracing::info!(certificate = %row.id, authority = %issued.authority, "issued a new shared camera certificate");
+
         let pair = CertificateAndKey {
             certificate: issued.certificate.pem,
             key: key.pem(),
@@ -157,6 +165,7 @@ impl CameraSecrets {
                 tracing::warn!(%error, "cannot read the CA file for cameras: check `cameras.ca` or `tls.ca`");
                 CameraSecretError::Missing("the file of `cameras.ca` or `tls.ca` cannot be read".to_owned())
             })?;
+
             let CertificateAndKey { certificate, key } = self.get_or_issue().await?;
             Ok(Credentials {
                 certificate,

@@ -94,21 +94,22 @@ struct OpenChat {
 /// Sends notifications for the cameras that this node owns, until the handle is dropped.
 pub fn start(services: Arc<Services>) -> TaskHandle {
     let router = services.fleet.clone();
-    let (catalog, sender) = (
-        Arc::clone(&services.catalog.store),
-        Arc::clone(&services.alerts.sender),
-    );
+    let catalog = Arc::clone(&services.catalog.store);
+    let sender = Arc::clone(&services.alerts.sender);
+
     describe_counter!(
         DROPPED,
         "Camera notifications dropped because delivery failed or the queue was full"
     );
     counter!(DROPPED).increment(0);
-    let (tell, news) = mpsc::channel(PENDING_MESSAGES_MAX);
-    let observer = Arc::new(Observer(tell));
+
+    let (update_sender, updates) = mpsc::channel(PENDING_MESSAGES_MAX);
+    let observer = Arc::new(Observer(update_sender));
     router
         .local()
         .observe_events(Arc::clone(&observer) as Arc<dyn EventObserver>);
     router.observe_presence(observer);
+
     let telegram = Telegram {
         router,
         services,
@@ -118,14 +119,14 @@ pub fn start(services: Arc<Services>) -> TaskHandle {
     };
     tokio::spawn(critical(
         "camera_notifications",
-        run(Arc::new(telegram), news),
+        run(Arc::new(telegram), updates),
     ))
     .into()
 }
 
 impl Observer {
-    fn enqueue(&self, news: CameraUpdate) {
-        if self.0.try_send(news).is_err() {
+    fn enqueue(&self, update: CameraUpdate) {
+        if self.0.try_send(update).is_err() {
             counter!(DROPPED).increment(1);
         }
     }
@@ -134,14 +135,14 @@ impl Observer {
 impl EventObserver for Observer {
     /// Reacts to every part, so that the next part recovers a message lost in a node crash.
     fn merged(&self, _before: Option<&Event>, after: &Event) {
-        if let Some(occasion) = after
+        if let Some(kind) = after
             .known
             .kind
             .as_deref()
             .and_then(CameraEventKind::from_activity)
             && !after.known.data.fields().contains_key(cameras::CONTINUES)
         {
-            self.enqueue(CameraUpdate::Activity(occasion, Box::new(after.clone())));
+            self.enqueue(CameraUpdate::Activity(kind, Box::new(after.clone())));
         }
     }
 }
@@ -163,18 +164,19 @@ struct PendingMessages {
     connections: BTreeMap<Name, oneshot::Receiver<()>>,
 }
 
-async fn run(telegram: Arc<Telegram>, mut news: mpsc::Receiver<CameraUpdate>) {
-    let mut waiting = PendingMessages {
+async fn run(telegram: Arc<Telegram>, mut updates: mpsc::Receiver<CameraUpdate>) {
+    let mut pending = PendingMessages {
         telegram,
         tasks: JoinSet::new(),
         events: BTreeMap::new(),
         connections: BTreeMap::new(),
     };
+
     loop {
         tokio::select! {
-            Some(news) = news.recv() => waiting.handle_update(&news),
-            Some(done) = waiting.tasks.join_next() => if let Ok(Some((subject, occasion, seen))) = done {
-                waiting.on_task_finished(subject, occasion, seen);
+            Some(updates) = updates.recv() => pending.handle_update(&updates),
+            Some(done) = pending.tasks.join_next() => if let Ok(Some((subject, occasion, seen))) = done {
+                pending.on_task_finished(subject, occasion, seen);
             },
             else => return,
         }
@@ -182,37 +184,40 @@ async fn run(telegram: Arc<Telegram>, mut news: mpsc::Receiver<CameraUpdate>) {
 }
 
 impl PendingMessages {
-    fn handle_update(&mut self, news: &CameraUpdate) {
-        let occasion = match news {
-            CameraUpdate::Activity(occasion, _) => *occasion,
+    fn handle_update(&mut self, update: &CameraUpdate) {
+        let kind = match update {
+            CameraUpdate::Activity(kind, _) => *kind,
             CameraUpdate::Connection(..) => CameraEventKind::Connection,
         };
+
         let channels = self.telegram.catalog.read(Catalog::channels).into_values();
-        for channel in channels.filter(|channel| channel.cameras.contains(&occasion)) {
-            match news {
+        for channel in channels.filter(|channel| channel.cameras.contains(&kind)) {
+            match update {
                 CameraUpdate::Activity(_, event) => {
-                    self.handle_activity(channel.name, occasion, event);
+                    self.handle_activity(channel.name, kind, event);
                 },
                 CameraUpdate::Connection(..) if self.is_full() => {},
                 CameraUpdate::Connection(camera, is_online, at) => {
-                    let (telegram, camera) = (Arc::clone(&self.telegram), camera.clone());
+                    let telegram = Arc::clone(&self.telegram);
+                    let camera = camera.clone();
                     let change = (*is_online, *at);
-                    let (done, next) = oneshot::channel();
+                    let (done_sender, done_receiver) = oneshot::channel();
                     self.connections
                         .retain(|_, last| last.try_recv() == Err(TryRecvError::Empty));
-                    let earlier = self.connections.insert(channel.name.clone(), next);
+                    let previous = self.connections.insert(channel.name.clone(), done_receiver);
+
                     self.tasks.spawn(async move {
                         let queued_at = Instant::now();
-                        if let Some(earlier) = earlier {
-                            let _closed = earlier.await;
+                        if let Some(previous) = previous {
+                            let _closed = previous.await;
                         }
-                        let tell = || telegram.notify_connection(&channel.name, &camera, change);
+                        let notify = || telegram.notify_connection(&channel.name, &camera, change);
                         if queued_at.elapsed() < QUEUE_TIMEOUT {
-                            retry_with_backoff(&channel.name, tell).await;
+                            retry_with_backoff(&channel.name, notify).await;
                         } else {
                             counter!(DROPPED).increment(1);
                         }
-                        drop(done);
+                        drop(done_sender);
                         None
                     });
                 },
@@ -226,35 +231,36 @@ impl PendingMessages {
         is_full
     }
 
-    fn handle_activity(&mut self, channel: Name, occasion: CameraEventKind, event: &Event) {
-        let subject = (channel, event.device.clone(), event.known.id.clone());
-        if let Some(latest) = self.events.get(&subject) {
+    fn handle_activity(&mut self, channel: Name, kind: CameraEventKind, event: &Event) {
+        let key = (channel, event.device.clone(), event.known.id.clone());
+        if let Some(latest) = self.events.get(&key) {
             latest.send_replace(event.clone());
         } else if !self.is_full() {
-            self.spawn_activity_task(subject, occasion, watch::Sender::new(event.clone()));
+            self.spawn_activity_task(key, kind, watch::Sender::new(event.clone()));
         }
     }
 
     fn spawn_activity_task(
         &mut self,
-        subject: MessageKey,
-        occasion: CameraEventKind,
+        key: MessageKey,
+        kind: CameraEventKind,
         latest: watch::Sender<Event>,
     ) {
-        let (telegram, event) = (Arc::clone(&self.telegram), latest.subscribe());
-        self.events.insert(subject.clone(), latest);
+        let telegram = Arc::clone(&self.telegram);
+        let event = latest.subscribe();
+        self.events.insert(key.clone(), latest);
         self.tasks.spawn(async move {
-            let seen = event.borrow().revision;
-            Box::pin(telegram.notify_activity(&subject, occasion, event)).await;
-            Some((subject, occasion, seen))
+            let revision = event.borrow().revision;
+            Box::pin(telegram.notify_activity(&key, kind, event)).await;
+            Some((key, kind, revision))
         });
     }
 
     /// Starts another task if the event changed while the finished one was running.
-    fn on_task_finished(&mut self, subject: MessageKey, occasion: CameraEventKind, seen: u64) {
-        let latest = self.events.remove(&subject);
-        if let Some(latest) = latest.filter(|latest| latest.borrow().revision != seen) {
-            self.spawn_activity_task(subject, occasion, latest);
+    fn on_task_finished(&mut self, key: MessageKey, kind: CameraEventKind, revision: u64) {
+        let latest = self.events.remove(&key);
+        if let Some(latest) = latest.filter(|latest| latest.borrow().revision != revision) {
+            self.spawn_activity_task(key, kind, latest);
         }
     }
 }
@@ -269,10 +275,10 @@ impl Telegram {
         let Some(name) = self.camera_name(camera).await? else {
             return Ok(());
         };
-        let line = self.open_chat(channel).await?;
-        let post = line.post(cameras::connection_text(is_online, &name, at), camera);
-        let _turn = line.turns.acquire().await;
-        line.chat.send(&post, None).await.map(drop)
+        let open_chat = self.open_chat(channel).await?;
+        let post = open_chat.post(cameras::connection_text(is_online, &name, at), camera);
+        let _permit = open_chat.turns.acquire().await;
+        open_chat.chat.send(&post, None).await.map(drop)
     }
 
     /// Sends or updates the message for an event. Returns `None` if there is nothing to do or
@@ -280,10 +286,10 @@ impl Telegram {
     async fn notify_activity(
         &self,
         (channel, camera, id): &MessageKey,
-        occasion: CameraEventKind,
+        kind: CameraEventKind,
         mut event: watch::Receiver<Event>,
     ) -> Option<()> {
-        let (until, at) = {
+        let (expires_at, at) = {
             let event = event.borrow();
             (event.received_at + MESSAGE_STATE_RETENTION, event.time())
         };
@@ -291,42 +297,53 @@ impl Telegram {
             .router
             .kv()
             .ok()
-            .filter(|_| self.services.clock.shared() < until)?;
+            .filter(|_| self.services.clock.shared() < expires_at)?;
         let key = format!("telegram/{channel}/{camera}/{id}");
-        let remember = async |before: Option<&str>, next: &str| {
+
+        let save_state = async |previous: Option<&str>, next: &str| {
             let swap = || async {
-                let swapped = store.swap(&key, before.map(str::to_owned), next.to_owned(), until);
+                let swapped = store.swap(
+                    &key,
+                    previous.map(str::to_owned),
+                    next.to_owned(),
+                    expires_at,
+                );
                 swapped.await.map_err(transient)
             };
             retry_with_backoff(channel, swap).await
         };
-        let noted = retry_with_backoff(channel, || async {
+
+        let state = retry_with_backoff(channel, || async {
             store.get(&key).await.map_err(transient)
         })
         .await?;
         let name = retry_with_backoff(channel, || self.camera_name(camera)).await??;
-        let text = cameras::activity_text(occasion, &name, at, id.as_str());
+        let text = cameras::activity_text(kind, &name, at, id.as_str());
+
         let has_picture = |event: &Event| event.known.attachments.contains_key(THUMBNAIL);
-        let noted = if let Some(noted) = noted {
-            noted
+        let state = if let Some(state) = state {
+            state
         } else {
             drop(timeout(PICTURE_TIMEOUT, event.wait_for(has_picture)).await);
-            let bare = retry_with_backoff(channel, || self.announce(channel, &text, &event))
-                .await
-                .flatten();
-            let noted = bare.map_or_else(|| DONE.to_owned(), |message| message.to_string());
-            remember(None, &noted).await?;
-            noted
+            let text_only_id =
+                retry_with_backoff(channel, || self.announce(channel, &text, &event))
+                    .await
+                    .flatten();
+            let state =
+                text_only_id.map_or_else(|| DONE.to_owned(), |message_id| message_id.to_string());
+            save_state(None, &state).await?;
+            state
         };
-        let message = noted
+
+        let message_id = state
             .parse()
             .ok()
             .filter(|_| has_picture(&event.borrow()))?;
         retry_with_backoff(channel, || {
-            self.add_picture(channel, message, &text, &event)
+            self.add_picture(channel, message_id, &text, &event)
         })
         .await;
-        remember(Some(&noted), DONE).await.map(drop)
+        save_state(Some(&state), DONE).await.map(drop)
     }
 
     /// Sends the message, and returns its ID if the picture is still to be added.
@@ -336,17 +353,18 @@ impl Telegram {
         text: &str,
         event: &watch::Receiver<Event>,
     ) -> Result<Option<i64>, DeliveryError> {
-        let line = self.open_chat(channel).await?;
-        let _turn = line.turns.acquire().await;
-        let post = line.post(text.to_owned(), &event.borrow().device);
+        let open_chat = self.open_chat(channel).await?;
+        let _permit = open_chat.turns.acquire().await;
+        let post = open_chat.post(text.to_owned(), &event.borrow().device);
+
         // Do not delay the text for a picture whose node is unreachable.
         let Ok(picture) = self.picture(event).await else {
-            return line.chat.send(&post, None).await;
+            return open_chat.chat.send(&post, None).await;
         };
-        match line.chat.send(&post, Some(&picture)).await {
+        match open_chat.chat.send(&post, Some(&picture)).await {
             // Send the text alone if Telegram rejects the picture.
-            Err(failure) if failure.is_permanent => line.chat.send(&post, None).await,
-            sent => sent,
+            Err(error) if error.is_permanent => open_chat.chat.send(&post, None).await,
+            result => result,
         }
         .map(|_| None)
     }
@@ -354,20 +372,23 @@ impl Telegram {
     async fn add_picture(
         &self,
         channel: &Name,
-        message: i64,
+        message_id: i64,
         text: &str,
         event: &watch::Receiver<Event>,
     ) -> Result<(), DeliveryError> {
-        let line = self.open_chat(channel).await?;
-        let _turn = line.turns.acquire().await;
-        let post = line.post(text.to_owned(), &event.borrow().device);
+        let open_chat = self.open_chat(channel).await?;
+        let _permit = open_chat.turns.acquire().await;
+        let post = open_chat.post(text.to_owned(), &event.borrow().device);
         let picture = self.picture(event).await?;
-        line.chat.add_picture(message, &post, &picture).await
+        open_chat
+            .chat
+            .add_picture(message_id, &post, &picture)
+            .await
     }
 
     async fn picture(&self, event: &watch::Receiver<Event>) -> Result<Picture, DeliveryError> {
         let attachment = event.borrow().known.attachments.get(THUMBNAIL).cloned();
-        let attachment = attachment.filter(|one| one.size <= PICTURE_BYTES_MAX);
+        let attachment = attachment.filter(|thumbnail| thumbnail.size <= PICTURE_BYTES_MAX);
         let attachment =
             attachment.ok_or_else(|| DeliveryError::permanent("there is no picture that fits"))?;
         let events = EventService::from_backend(&self.services).map_err(transient)?;
@@ -381,7 +402,7 @@ impl Telegram {
     async fn camera_name(&self, camera: &DeviceId) -> Result<Option<String>, DeliveryError> {
         let device = self.services.devices.get(camera).await.map_err(transient)?;
         // A linked site sends the notifications for its own cameras.
-        let device = device.filter(|one| one.record.evidence != Evidence::Site);
+        let device = device.filter(|view| view.record.evidence != Evidence::Site);
         let attributes = device.as_ref().map(|device| &device.record.attributes);
         let attributes = attributes.filter(|attributes| cameras::is_camera(attributes));
         Ok(attributes
@@ -394,20 +415,22 @@ impl Telegram {
         if channel.is_disabled {
             return Err(DeliveryError::permanent("its channel was switched off"));
         }
-        let open = self.chats.lock().get(name).cloned();
-        if let Some((_, line)) = open.filter(|(revision, _)| *revision == channel.revision) {
-            return Ok(line);
+
+        let cached = self.chats.lock().get(name).cloned();
+        if let Some((_, open_chat)) = cached.filter(|(revision, _)| *revision == channel.revision) {
+            return Ok(open_chat);
         }
-        let line = Arc::new(OpenChat {
+
+        let open_chat = Arc::new(OpenChat {
             chat: Chat::open(&channel).await?,
             console_url: channel.console_url,
             turns: Semaphore::new(SEND_CONCURRENCY),
         });
-        let known = self.catalog.read(Catalog::channels);
+        let channels = self.catalog.read(Catalog::channels);
         let mut chats = self.chats.lock();
-        chats.retain(|name, _| known.contains_key(name));
-        chats.insert(name.clone(), (channel.revision, Arc::clone(&line)));
-        Ok(line)
+        chats.retain(|name, _| channels.contains_key(name));
+        chats.insert(name.clone(), (channel.revision, Arc::clone(&open_chat)));
+        Ok(open_chat)
     }
 }
 
@@ -422,8 +445,8 @@ impl OpenChat {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn transient(why: impl ToString) -> DeliveryError {
-    DeliveryError::transient(why.to_string())
+fn transient(error: impl ToString) -> DeliveryError {
+    DeliveryError::transient(error.to_string())
 }
 
 /// Retries until success, a permanent failure, or `RETRY_TIMEOUT` has passed.
@@ -431,22 +454,25 @@ async fn retry_with_backoff<T, F: Future<Output = Result<T, DeliveryError>>>(
     channel: &Name,
     attempt: impl Fn() -> F,
 ) -> Option<T> {
-    let (began, mut failures) = (Instant::now(), 0);
+    let started_at = Instant::now();
+    let mut failures = 0;
     loop {
-        let failure = match attempt().await {
-            Ok(done) => return Some(done),
-            Err(failure) => failure,
+        let error = match attempt().await {
+            Ok(value) => return Some(value),
+            Err(error) => error,
         };
-        let pause = BACKOFF.delay(failures, rand::random());
-        let pause = failure
+
+        let delay = BACKOFF.delay(failures, rand::random());
+        let delay = error
             .retry_after
-            .map_or(pause, |asked| asked.max(BACKOFF.first));
-        if failure.is_permanent || began.elapsed().saturating_add(pause) > RETRY_TIMEOUT {
-            tracing::warn!(%channel, why = failure.detail, "camera notification failed; giving up");
+            .map_or(delay, |retry_after| retry_after.max(BACKOFF.first));
+        if error.is_permanent || started_at.elapsed().saturating_add(delay) > RETRY_TIMEOUT {
+            tracing::warn!(%channel, why = error.detail, "camera notification failed; giving up");
             counter!(DROPPED).increment(1);
             return None;
         }
+
         failures += 1;
-        sleep(pause).await;
+        sleep(delay).await;
     }
 }

@@ -34,15 +34,15 @@ impl Ticket {
         key: &hmac::Key,
         parts: [&str; 3],
         now: Timestamp,
-        chance: u32,
+        random: u32,
         activity: Option<&str>,
     ) -> Self {
-        let known = (1_u32..)
+        let entry = (1_u32..)
             .zip(ACTIVITIES)
-            .find(|(_, one)| Some(*one) == activity);
-        let middle = (chance & !0b111) | known.map_or(0, |(place, _)| place);
-        let front = u128::from((now + TICKET_TTL).seconds()) << 96 | u128::from(middle) << 64;
-        Self(front).signed(key, parts)
+            .find(|(_, name)| Some(*name) == activity);
+        let middle = (random & !0b111) | entry.map_or(0, |(code, _)| code);
+        let high_bits = u128::from((now + TICKET_TTL).seconds()) << 96 | u128::from(middle) << 64;
+        Self(high_bits).signed(key, parts)
     }
 
     pub fn parse(text: &str) -> Option<Self> {
@@ -61,27 +61,27 @@ impl Ticket {
 
     /// The type of activity that it was issued for.
     pub fn activity(self) -> Option<&'static str> {
-        let wanted = (self.0 >> 64) & 0b111;
-        let known = (1_u128..)
+        let activity_code = (self.0 >> 64) & 0b111;
+        let entry = (1_u128..)
             .zip(ACTIVITIES)
-            .find(|(place, _)| *place == wanted);
-        known.map(|(_, one)| one)
+            .find(|(code, _)| *code == activity_code);
+        entry.map(|(_, name)| name)
     }
 
     fn signed(self, key: &hmac::Key, parts: [&str; 3]) -> Self {
-        let front = (self.0 & !FIXED) >> 64;
-        let tag = hmac::sign(key, format!("{front}/{}", parts.join("/")).as_bytes());
-        let back = tag.as_ref().first_chunk().copied().unwrap_or_default();
-        let whole = front << 64 | u128::from(u64::from_be_bytes(back));
-        Self(whole & !FIXED | VERSION_AND_VARIANT)
+        let high_bits = (self.0 & !FIXED) >> 64;
+        let tag = hmac::sign(key, format!("{high_bits}/{}", parts.join("/")).as_bytes());
+        let tag_prefix = tag.as_ref().first_chunk().copied().unwrap_or_default();
+        let bits = high_bits << 64 | u128::from(u64::from_be_bytes(tag_prefix));
+        Self(bits & !FIXED | VERSION_AND_VARIANT)
     }
 }
 
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = format!("{:032x}", self.0);
-        for at in [20, 16, 12, 8] {
-            text.insert(at, '-');
+        for index in [20, 16, 12, 8] {
+            text.insert(index, '-');
         }
         f.write_str(&text)
     }

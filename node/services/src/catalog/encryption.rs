@@ -19,27 +19,29 @@ impl SecretCipher {
         Some(Self(LessSafeKey::new(key)))
     }
 
-    pub(crate) fn encrypt(&self, place: &str, text: &str) -> Option<String> {
+    pub(crate) fn encrypt(&self, aad: &str, text: &str) -> Option<String> {
         // A random nonce is safe because each key encrypts few values.
         let nonce: [u8; NONCE_LEN] = rand::rng().random();
-        let mut sealed = text.as_bytes().to_vec();
-        let place = Aad::from(place.as_bytes());
-        let with = Nonce::assume_unique_for_key(nonce);
-        let done = self.0.seal_in_place_append_tag(with, place, &mut sealed);
-        done.ok()?;
-        let digits = BASE64.encode([nonce.as_slice(), &sealed].concat());
-        Some(format!("{}{FORMAT}{digits}", CaSpec::ENCRYPTED_PREFIX))
+        let mut ciphertext = text.as_bytes().to_vec();
+        let aad = Aad::from(aad.as_bytes());
+        let unique_nonce = Nonce::assume_unique_for_key(nonce);
+        let result = self
+            .0
+            .seal_in_place_append_tag(unique_nonce, aad, &mut ciphertext);
+        result.ok()?;
+        let encoded = BASE64.encode([nonce.as_slice(), &ciphertext].concat());
+        Some(format!("{}{FORMAT}{encoded}", CaSpec::ENCRYPTED_PREFIX))
     }
 
     /// Returns `None` if the key or `place` is wrong, or if the ciphertext was modified.
-    pub fn decrypt(&self, place: &str, sealed: &str) -> Option<String> {
-        let digits = sealed.strip_prefix(CaSpec::ENCRYPTED_PREFIX)?;
-        let bytes = BASE64.decode(digits.strip_prefix(FORMAT)?).ok()?;
-        let (nonce, sealed) = bytes.split_at_checked(NONCE_LEN)?;
+    pub fn decrypt(&self, aad: &str, ciphertext: &str) -> Option<String> {
+        let encoded = ciphertext.strip_prefix(CaSpec::ENCRYPTED_PREFIX)?;
+        let bytes = BASE64.decode(encoded.strip_prefix(FORMAT)?).ok()?;
+        let (nonce, ciphertext) = bytes.split_at_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let mut text = sealed.to_vec();
-        let place = Aad::from(place.as_bytes());
-        let text = self.0.open_in_place(nonce, place, &mut text).ok()?;
+        let mut text = ciphertext.to_vec();
+        let aad = Aad::from(aad.as_bytes());
+        let text = self.0.open_in_place(nonce, aad, &mut text).ok()?;
         String::from_utf8(text.to_vec()).ok()
     }
 }

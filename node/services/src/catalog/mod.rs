@@ -114,8 +114,8 @@ impl CatalogAccess for CatalogStore {
 
     fn catch_up(&self) -> BoxFuture<'_, Result<u64, Refused>> {
         Box::pin(async move {
-            let caught_up = Self::catch_up(self).await;
-            caught_up.map_err(|error| refused(error.into()))
+            let result = Self::catch_up(self).await;
+            result.map_err(|error| refused(error.into()))
         })
     }
 
@@ -133,18 +133,18 @@ impl CatalogAccess for CatalogStore {
 
 pub fn refused(error: CatalogError) -> Refused {
     match error {
-        CatalogError::Rejected(rejected) => Refused::Rejected(rejected),
+        CatalogError::Rejected(rejection) => Refused::Rejected(rejection),
         CatalogError::Meta(MetaError::NoQuorum | MetaError::Rejected(_)) => Refused::NoQuorum,
         CatalogError::Meta(MetaError::Unknown) => Refused::Unknown,
         // Errors from other nodes arrive as text.
-        CatalogError::Meta(MetaError::Failed(why))
-            if why == ProposeError::StorageFull.to_string() =>
+        CatalogError::Meta(MetaError::Failed(reason))
+            if reason == ProposeError::StorageFull.to_string() =>
         {
             Refused::StorageFull
         },
-        CatalogError::Meta(MetaError::Failed(why)) => {
-            tracing::warn!(%why, "cannot commit a catalog change");
-            Refused::Internal(why)
+        CatalogError::Meta(MetaError::Failed(reason)) => {
+            tracing::warn!(why = %reason, "cannot commit a catalog change");
+            Refused::Internal(reason)
         },
     }
 }
@@ -153,13 +153,13 @@ impl CatalogService {
     pub(crate) fn new(
         settings: CatalogSettings,
         store: &Arc<CatalogStore>,
-        checks: Arc<PasswordChecker>,
+        password_checker: Arc<PasswordChecker>,
         signers: &Arc<Signers>,
         cluster: &ClusterService,
     ) -> Self {
         Self {
             store: Arc::clone(store),
-            checks,
+            checks: password_checker,
             clock: Arc::clone(&cluster.0.clock),
             cluster: cluster.clone(),
             configured: settings.configured,
@@ -214,15 +214,16 @@ impl CatalogService {
             sinks::check(&self.store, &change)?;
             let change = secrets::encrypt_secrets(self.store.as_ref(), change).await?;
             let prepared = prepare_change(&self.checks, self.store.as_ref(), now, change).await?;
+
             match prepared.change.kind {
                 Kind::Authority => {
                     let change = self.signers.encrypt_change(prepared.change).await?;
                     Ok(PreparedChange { change, ..prepared })
                 },
                 Kind::Configuration => {
-                    let fits =
+                    let validation =
                         configurations::check(&self.store, &self.terms, &prepared.change, now);
-                    fits.await.map_err(Refused::Rejected)?;
+                    validation.await.map_err(Refused::Rejected)?;
                     Ok(prepared)
                 },
                 Kind::Rollout => {
@@ -278,16 +279,20 @@ impl CatalogService {
 
     /// Expands the dynamic groups in a query, and checks that its shadow fields are indexed.
     pub fn resolve_query(&self, query: &Query) -> Result<Query, QueryError> {
-        let asked = self.read(|catalog| catalog.expand_query(query));
-        asked.and_then(|asked| asked.check_indexed(&self.shadow_fields()).map(|()| asked))
+        let expanded = self.read(|catalog| catalog.expand_query(query));
+        expanded.and_then(|expanded| {
+            expanded
+                .check_indexed(&self.shadow_fields())
+                .map(|()| expanded)
+        })
     }
 
     /// Validates a change of a device's attributes against the catalog.
     pub fn validate_attributes(
         &self,
-        now: &Attributes,
+        current: &Attributes,
         next: &Attributes,
     ) -> Result<(), InvalidField> {
-        self.read(|catalog| catalog.check_attribute_change(now, next))
+        self.read(|catalog| catalog.check_attribute_change(current, next))
     }
 }

@@ -26,8 +26,8 @@ impl Cipher for SecretCipher {
         Self::encrypt(self, context, plain)
     }
 
-    fn decrypt(&self, context: &str, sealed: &str) -> Option<String> {
-        Self::decrypt(self, context, sealed)
+    fn decrypt(&self, context: &str, ciphertext: &str) -> Option<String> {
+        Self::decrypt(self, context, ciphertext)
     }
 }
 
@@ -36,21 +36,24 @@ pub async fn encrypt_secrets(vault: &dyn Vault, change: Change) -> Result<Change
     if change.kind.destination_fields().is_empty() || change.verb == Verb::Delete {
         return Ok(change);
     }
+
     // This validation is not repeated, so it needs the current catalog.
     vault.catch_up().await?;
-    let (mut current, mut decided) = (None, Ok(Decision::Delete));
+    let mut current = None;
+    let mut decision = Ok(Decision::Delete);
     vault.read(&mut |catalog| {
         current = catalog.get(change.kind, &change.name).cloned();
-        decided = decide(catalog, &change, 0, Timestamp::default());
+        decision = decide(catalog, &change, 0, Timestamp::default());
     });
-    decided?;
+    decision?;
+
     let key = vault.sealing_key().await.map_err(refused)?;
-    let sealer = SecretCipher::new(&key)
+    let cipher = SecretCipher::new(&key)
         .ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))?;
     Ok(sealed::encrypt_secrets(
         change,
         current.as_deref(),
-        &sealer,
+        &cipher,
     )?)
 }
 
@@ -61,10 +64,12 @@ pub fn decrypt_secrets(
     name: &Name,
     resource: &Resource,
 ) -> Result<Resource, DecryptError> {
-    let sealer = vault
+    let secret_cipher = vault
         .known_sealing_key()
         .and_then(|key| SecretCipher::new(&key));
-    let cipher: &dyn Cipher = sealer.as_ref().map_or(&NoKey, |sealer| sealer);
+    let cipher: &dyn Cipher = secret_cipher
+        .as_ref()
+        .map_or(&NoKey, |secret_cipher| secret_cipher);
     sealed::decrypt_secrets((kind, name), resource, cipher).map_err(DecryptError)
 }
 
@@ -76,7 +81,7 @@ impl Cipher for NoKey {
         None
     }
 
-    fn decrypt(&self, _context: &str, _sealed: &str) -> Option<String> {
+    fn decrypt(&self, _context: &str, _ciphertext: &str) -> Option<String> {
         None
     }
 }

@@ -16,21 +16,22 @@ impl CertificateIssuer {
         template: Option<&Name>,
     ) -> Result<(), String> {
         self.check_not_revoked(chain)?;
-        let judged = self
+        let result = self
             .signers
             .trusted
             .validate_bootstrap(chain, self.signers.now());
-        let valid = judged.map_err(|(_, why)| match why {
+        let valid = result.map_err(|(_, error)| match error {
             InvalidCertificate::Untrusted => {
                 "no bootstrap CA signed the certificate: `umbel ca --dir FOLDER import NAME --bootstrap` adds one"
                     .to_owned()
             },
-            InvalidCertificate::NoSubject | InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_) => why.to_string(),
+            InvalidCertificate::NoSubject | InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_) => error.to_string(),
         })?;
+
         match template_of_claim(&valid.bearer.common_name) {
-            Some(only) if Some(only) != template.map(Name::as_str) => {
-                Err(format!("the certificate is for the template `{only}` only"))
-            },
+            Some(claim_template) if Some(claim_template) != template.map(Name::as_str) => Err(
+                format!("the certificate is for the template `{claim_template}` only"),
+            ),
             Some(_) | None => Ok(()),
         }
     }
@@ -41,15 +42,16 @@ impl CertificateIssuer {
         chain: &[CertificateDer<'_>],
         template: &Name,
     ) -> Result<EnrolmentMethod, String> {
-        let door = if let Some(registrar) = self.signers.registering_ca(chain) {
+        let method = if let Some(ca) = self.signers.registering_ca(chain) {
             self.check_not_revoked(chain)?;
-            let (name, rules) = (registrar.name, registrar.first_connect);
-            if !rules.registers() {
+            let name = ca.name;
+            let jit_settings = ca.first_connect;
+            if !jit_settings.registers() {
                 return Err(format!(
                     "the CA `{name}` does not accept new devices: it must be active and have `newcomers: register`"
                 ));
             }
-            if rules.recipe != Some(JitTemplate::Named(template.clone())) {
+            if jit_settings.recipe != Some(JitTemplate::Named(template.clone())) {
                 return Err(format!(
                     "the CA `{name}` of the certificate does not have `template: {template}`"
                 ));
@@ -59,12 +61,16 @@ impl CertificateIssuer {
             self.check_claim(chain, Some(template))?;
             EnrolmentMethod::Claim
         };
-        let all = self.signers.catalog_cas();
-        let roots: Vec<_> = all.iter().map(|one| one.certificate.clone()).collect();
-        verify_client(&roots, chain, self.signers.now()).map_err(|why| {
-            format!("the TLS handshake would fail ({why}): a client needs a valid X.509 v3 certificate that is not a CA certificate and allows clientAuth")
+
+        let cas = self.signers.catalog_cas();
+        let roots: Vec<_> = cas
+            .iter()
+            .map(|catalog_ca| catalog_ca.certificate.clone())
+            .collect();
+        verify_client(&roots, chain, self.signers.now()).map_err(|error| {
+            format!("the TLS handshake would fail ({error}): a client needs a valid X.509 v3 certificate that is not a CA certificate and allows clientAuth")
         })?;
-        Ok(door)
+        Ok(method)
     }
 
     fn check_not_revoked(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {

@@ -103,11 +103,11 @@ pub struct Signers {
 
 impl Signers {
     /// `trusted` holds the CAs that are trusted for device authentication.
-    pub fn new(vault: Arc<dyn Vault>, clock: Arc<dyn Clock>, trusted: ClientCaStore) -> Self {
+    pub fn new(vault: Arc<dyn Vault>, clock: Arc<dyn Clock>, trusted_cas: ClientCaStore) -> Self {
         Self {
             vault,
             clock,
-            trusted,
+            trusted: trusted_cas,
             known: Mutex::default(),
         }
     }
@@ -127,36 +127,38 @@ impl Signers {
     }
 
     /// Signs a certificate for a device.
-    pub fn sign(&self, wish: &IssueRequest<'_>) -> Result<IssuedCertificate, SignError> {
+    pub fn sign(&self, request: &IssueRequest<'_>) -> Result<IssuedCertificate, SignError> {
         let now = self.clock.wall();
-        let all = self.catalog_cas();
-        let trusts = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
-        let chosen = select_ca(&all, wish.authority, wish.site, (now, &trusts));
-        let chosen = chosen.ok_or_else(|| match wish.authority {
+        let cas = self.catalog_cas();
+        let is_trusted = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
+        let ca = select_ca(&cas, request.authority, request.site, (now, &is_trusted));
+        let ca = ca.ok_or_else(|| match request.authority {
             Some(name) => SignError::UnusableCa(name.clone()),
-            None => no_eligible_ca(wish.site),
+            None => no_eligible_ca(request.site),
         })?;
-        let signer = self.signer(chosen)?;
-        let (certificate, key) = match (wish.device, wish.request) {
-            (Some(device), Some(request)) => {
-                let made = signer.sign_device(device, request, wish.life, now)?;
-                (made, None)
+
+        let signer = self.signer(ca)?;
+        let (certificate, key) = match (request.device, request.request) {
+            (Some(device), Some(csr)) => {
+                let signed = signer.sign_device(device, csr, request.life, now)?;
+                (signed, None)
             },
-            (None, Some(request)) => (signer.sign_unnamed(request, wish.life, now)?, None),
+            (None, Some(csr)) => (signer.sign_unnamed(csr, request.life, now)?, None),
             (Some(device), None) => {
-                let (made, key) = signer.issue_device(device, wish.life, now)?;
-                (made, Some(key))
+                let (signed, key) = signer.issue_device(device, request.life, now)?;
+                (signed, Some(key))
             },
             (None, None) => {
-                let (made, key) = signer.issue_unnamed(wish.life, now)?;
-                (made, Some(key))
+                let (signed, key) = signer.issue_unnamed(request.life, now)?;
+                (signed, Some(key))
             },
         };
+
         Ok(IssuedCertificate {
             certificate,
             key,
-            authority: chosen.name.clone(),
-            issuer: chosen.certificate.clone(),
+            authority: ca.name.clone(),
+            issuer: ca.certificate.clone(),
         })
     }
 
@@ -165,19 +167,19 @@ impl Signers {
         &self,
         certificate: &CertificateDer<'_>,
     ) -> Option<Result<SignedCertificate, SignError>> {
-        let all = self.catalog_cas();
-        let mut able = all.iter().filter(|one| one.authority.key.is_some());
-        let signer = able.find(|one| has_signed(&one.certificate, certificate))?;
+        let cas = self.catalog_cas();
+        let mut with_key = cas.iter().filter(|ca| ca.authority.key.is_some());
+        let signer = with_key.find(|ca| has_signed(&ca.certificate, certificate))?;
         let signer = self.signer(signer);
         Some(signer.and_then(|signer| Ok(signer.renew_server(certificate, self.now())?)))
     }
 
     /// The type of key to generate for a device of this site.
     pub(crate) fn device_keys(&self, site: Option<&str>) -> KeyKind {
-        let all = self.catalog_cas();
-        let trusts = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
-        let chosen = select_ca(&all, None, site, (self.now(), &trusts));
-        chosen.map_or_else(KeyKind::default, |chosen| chosen.authority.device_keys)
+        let cas = self.catalog_cas();
+        let is_trusted = |certificate: &CertificateDer<'_>| self.trusted.contains(certificate);
+        let ca = select_ca(&cas, None, site, (self.now(), &is_trusted));
+        ca.map_or_else(KeyKind::default, |ca| ca.authority.device_keys)
     }
 
     /// Issues a claim certificate for one provisioning template, and returns it with its private
@@ -185,44 +187,45 @@ impl Signers {
     pub fn issue_claim(
         &self,
         template: &Name,
-        life: Duration,
+        validity: Duration,
     ) -> Result<(SignedCertificate, String), SignError> {
         let now = self.clock.wall();
-        let all = self.catalog_cas();
-        let chosen = select_bootstrap_ca(&all, now).ok_or(SignError::NoBootstrap)?;
-        let signer = self.signer(chosen)?;
-        Ok(signer.issue_claim(template.as_str(), life, now)?)
+        let cas = self.catalog_cas();
+        let ca = select_bootstrap_ca(&cas, now).ok_or(SignError::NoBootstrap)?;
+        let signer = self.signer(ca)?;
+        Ok(signer.issue_claim(template.as_str(), validity, now)?)
     }
 
     /// Returns the CAs currently in the catalog. Unchanged CAs keep their cached decrypted key.
     pub fn catalog_cas(&self) -> Arc<Vec<CatalogCa>> {
-        let mut known = self.known.lock();
-        let mut fresh = None;
+        let mut cached = self.known.lock();
+        let mut reloaded = None;
         self.vault.read(&mut |catalog| {
-            let all = || catalog.list(Kind::Authority, None);
-            let is_same = all().count() == known.len()
-                && all()
-                    .zip(known.iter())
-                    .all(|((name, resource), known)| known.is_revision(name, resource.revision));
+            let resources = || catalog.list(Kind::Authority, None);
+            let is_same = resources().count() == cached.len()
+                && resources()
+                    .zip(cached.iter())
+                    .all(|((name, resource), cached)| cached.is_revision(name, resource.revision));
             if !is_same {
-                fresh = Some(read(catalog, &known));
+                reloaded = Some(read(catalog, &cached));
             }
         });
-        if let Some(fresh) = fresh {
-            *known = Arc::new(fresh);
+
+        if let Some(reloaded) = reloaded {
+            *cached = Arc::new(reloaded);
         }
-        Arc::clone(&known)
+        Arc::clone(&cached)
     }
 
-    pub(super) fn signer(&self, known: &CatalogCa) -> Result<Arc<Signer>, SignError> {
-        if let Some(signer) = known.signer.get() {
+    pub(super) fn signer(&self, ca: &CatalogCa) -> Result<Arc<Signer>, SignError> {
+        if let Some(signer) = ca.signer.get() {
             return Ok(Arc::clone(signer));
         }
-        let sealed = || SignError::UndecryptableKey(known.name.clone());
-        let key = known.authority.key.as_deref().unwrap_or_default();
-        let key = self.decrypt_key(&known.name, key).ok_or_else(sealed)?;
-        let signer = Arc::new(Signer::read(&known.authority.certificate, &key)?);
-        Ok(Arc::clone(known.signer.get_or_init(|| signer)))
+        let undecryptable = || SignError::UndecryptableKey(ca.name.clone());
+        let key = ca.authority.key.as_deref().unwrap_or_default();
+        let key = self.decrypt_key(&ca.name, key).ok_or_else(undecryptable)?;
+        let signer = Arc::new(Signer::read(&ca.authority.certificate, &key)?);
+        Ok(Arc::clone(ca.signer.get_or_init(|| signer)))
     }
 
     /// Returns the wall-clock time used for certificate validity.
@@ -232,11 +235,12 @@ impl Signers {
 
     /// Runs `read` on the catalog.
     pub fn read_catalog<T>(&self, read: impl FnOnce(&Catalog) -> Option<T>) -> Option<T> {
-        let (mut read, mut found) = (Some(read), None);
+        let mut read = Some(read);
+        let mut result = None;
         self.vault.read(&mut |catalog| {
-            found = read.take().and_then(|read| read(catalog));
+            result = read.take().and_then(|read| read(catalog));
         });
-        found
+        result
     }
 
     pub(crate) fn vault(&self) -> Arc<dyn Vault> {
@@ -254,13 +258,13 @@ impl Signers {
             .vault
             .sealing_key()
             .await
-            .map_err(|why| why.to_string())?;
+            .map_err(|error| error.to_string())?;
         SecretCipher::new(&key).ok_or_else(|| "the cluster's sealing key is invalid".to_owned())
     }
 
-    pub(super) fn decrypt_key(&self, name: &Name, sealed: &str) -> Option<String> {
+    pub(super) fn decrypt_key(&self, name: &Name, encrypted: &str) -> Option<String> {
         let key = self.vault.known_sealing_key()?;
-        SecretCipher::new(&key)?.decrypt(&key_aad(name), sealed)
+        SecretCipher::new(&key)?.decrypt(&key_aad(name), encrypted)
     }
 }
 
@@ -271,18 +275,19 @@ fn no_eligible_ca(site: Option<&str>) -> SignError {
     })
 }
 
-fn read(catalog: &Catalog, before: &[CatalogCa]) -> Vec<CatalogCa> {
-    let all = catalog.list(Kind::Authority, None);
-    all.filter_map(|(name, resource)| {
-        let same = before
-            .iter()
-            .find(|one| one.is_revision(name, resource.revision));
-        same.cloned().or_else(|| {
-            let authority = CaSpec::from_resource(resource)?;
-            CatalogCa::new(name.clone(), resource.revision, authority)
+fn read(catalog: &Catalog, cached: &[CatalogCa]) -> Vec<CatalogCa> {
+    let resources = catalog.list(Kind::Authority, None);
+    resources
+        .filter_map(|(name, resource)| {
+            let unchanged = cached
+                .iter()
+                .find(|ca| ca.is_revision(name, resource.revision));
+            unchanged.cloned().or_else(|| {
+                let spec = CaSpec::from_resource(resource)?;
+                CatalogCa::new(name.clone(), resource.revision, spec)
+            })
         })
-    })
-    .collect()
+        .collect()
 }
 
 /// Returns the associated data with which a CA's key is encrypted.

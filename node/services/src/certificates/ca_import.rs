@@ -38,46 +38,57 @@ impl Signers {
             Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
         };
         // Catalog validation rejects a spec that is not an object.
-        let Ok(mut said) = members(spec) else {
+        let Ok(mut fields) = members(spec) else {
             return Ok(change);
         };
+
         let stored = self.stored_ca(&name);
-        let text = |member: &str| said.get(member).and_then(Json::as_str);
-        let of_now = stored.as_ref().filter(|_| is_merge);
-        let of_now = of_now.map(|stored| stored.certificate.as_str());
-        let certificate = text("certificate").or(of_now);
-        let brought = text("key").filter(|key| *key != REDACTED_SECRET);
-        let is_taken_away = said.get("key") == Some(&Json::Null);
-        let kept = stored.as_ref().and_then(|stored| stored.key.as_deref());
+        let text = |field: &str| fields.get(field).and_then(Json::as_str);
+        let inherited = stored.as_ref().filter(|_| is_merge);
+        let inherited = inherited.map(|stored| stored.certificate.as_str());
+        let certificate = text("certificate").or(inherited);
+        let new_key = text("key").filter(|key| *key != REDACTED_SECRET);
+        let is_key_removed = fields.get("key") == Some(&Json::Null);
+        let stored_key = stored.as_ref().and_then(|stored| stored.key.as_deref());
+
         let Some(certificate) = certificate else {
             return Ok(change);
         };
-        let key = match (brought, kept) {
+        let key = match (new_key, stored_key) {
             (Some(key), _) => key.to_owned(),
-            (None, Some(kept)) if !is_taken_away => match self.decrypt_key(&name, kept) {
-                Some(key) => key,
-                // The stored key is unusable in this cluster and can be replaced at any time.
-                None => return Ok(change),
+            (None, Some(stored_key)) if !is_key_removed => {
+                match self.decrypt_key(&name, stored_key) {
+                    Some(key) => key,
+                    // The stored key is unusable in this cluster and can be replaced at any time.
+                    None => return Ok(change),
+                }
             },
             (None, _) => return Ok(change),
         };
-        let pair = Signer::read(certificate, &key);
-        if let Err(why) = pair {
-            let why = match brought {
-                Some(_) => why.to_string(),
-                None => format!("{why}: provide the key of this certificate too, or `null`"),
+
+        let signer = Signer::read(certificate, &key);
+        if let Err(error) = signer {
+            let error = match new_key {
+                Some(_) => error.to_string(),
+                None => format!("{error}: provide the key of this certificate too, or `null`"),
             };
-            return Err(invalid("key", why));
+            return Err(invalid("key", error));
         }
-        let is_same = || kept.and_then(|kept| self.decrypt_key(&name, kept)).as_ref() == Some(&key);
-        if brought.is_none() || is_same() {
+
+        let is_same = || {
+            stored_key
+                .and_then(|stored_key| self.decrypt_key(&name, stored_key))
+                .as_ref()
+                == Some(&key)
+        };
+        if new_key.is_none() || is_same() {
             // Re-encrypting the same key would look like a change.
-            said.insert("key", Json::Text(REDACTED_SECRET.into()));
+            fields.insert("key", Json::Text(REDACTED_SECRET.into()));
         } else {
-            let sealed = self.encrypt_key(&name, &key).await?;
-            said.insert("key", Json::Text(sealed.into()));
+            let encrypted = self.encrypt_key(&name, &key).await?;
+            fields.insert("key", Json::Text(encrypted.into()));
         }
-        write_spec(spec, said);
+        write_spec(spec, fields);
         Ok(change)
     }
 
@@ -91,17 +102,19 @@ impl Signers {
         if !folder.join(KEY_FILE).exists() {
             return;
         }
-        let authority = match umbel_pki::CertificateAuthority::load(folder) {
-            Ok(authority) => authority,
+
+        let local_ca = match umbel_pki::CertificateAuthority::load(folder) {
+            Ok(local_ca) => local_ca,
             Err(error) => {
                 tracing::info!(%error, "the local CA can sign only on this machine");
                 return;
             },
         };
+
         let mut retries = 0;
-        let signs = |one: &CatalogCa| one.authority.signs_for_all();
-        while !self.catalog_cas().iter().any(signs) {
-            match self.create_default_ca(authority.signer()).await {
+        let signs_for_all = |catalog_ca: &CatalogCa| catalog_ca.authority.signs_for_all();
+        while !self.catalog_cas().iter().any(signs_for_all) {
+            match self.create_default_ca(local_ca.signer()).await {
                 Ok(()) => {
                     tracing::info!(
                         authority = DEFAULT_CA_NAME,
@@ -110,8 +123,8 @@ impl Signers {
                     return;
                 },
                 Err(Refused::Rejected(ChangeError::Exists(..))) => return,
-                Err(Refused::Rejected(why)) => {
-                    tracing::warn!(%why, "cannot import the local CA into the catalog");
+                Err(Refused::Rejected(rejection)) => {
+                    tracing::warn!(why = %rejection, "cannot import the local CA into the catalog");
                     return;
                 },
                 Err(error) => tracing::debug!(%error, "cannot import the local CA yet"),
@@ -124,15 +137,17 @@ impl Signers {
     async fn create_default_ca(&self, signer: &Signer) -> Result<(), Refused> {
         let name =
             Name::parse(DEFAULT_CA_NAME).map_err(|error| Refused::Internal(error.to_string()))?;
-        let mut said = JsonObject::default();
+
+        let mut fields = JsonObject::default();
         let certificate = signer.certificate().pem.as_str();
-        said.insert("certificate", Json::Text(certificate.into()));
+        fields.insert("certificate", Json::Text(certificate.into()));
         // `tls.ca` still determines which CAs are trusted.
-        said.insert("signs_only", Json::Bool(true));
+        fields.insert("signs_only", Json::Bool(true));
         let key = self.encrypt_key(&name, &signer.key()).await?;
-        said.insert("key", Json::Text(key.into()));
+        fields.insert("key", Json::Text(key.into()));
+
         let mut spec = String::new();
-        write_spec(&mut spec, said);
+        write_spec(&mut spec, fields);
         let change = Change {
             kind: Kind::Authority,
             name,
@@ -144,30 +159,30 @@ impl Signers {
     }
 
     fn stored_ca(&self, name: &Name) -> Option<CaSpec> {
-        let mut found = None;
+        let mut spec = None;
         self.vault.read(&mut |catalog| {
             let resource = catalog.get(Kind::Authority, name);
-            found = resource.and_then(|resource| CaSpec::from_resource(resource));
+            spec = resource.and_then(|resource| CaSpec::from_resource(resource));
         });
-        found
+        spec
     }
 
     async fn encrypt_key(&self, name: &Name, key: &str) -> Result<String, Refused> {
-        let with = self.vault.sealing_key().await.map_err(refused)?;
-        let sealed =
-            SecretCipher::new(&with).and_then(|sealer| sealer.encrypt(&key_aad(name), key));
-        sealed.ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))
+        let sealing_key = self.vault.sealing_key().await.map_err(refused)?;
+        let encrypted =
+            SecretCipher::new(&sealing_key).and_then(|cipher| cipher.encrypt(&key_aad(name), key));
+        encrypted.ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))
     }
 }
 
-fn write_spec(spec: &mut String, said: JsonObject) {
+fn write_spec(spec: &mut String, fields: JsonObject) {
     spec.clear();
-    write_value(spec, &Json::Object(said));
+    write_value(spec, &Json::Object(fields));
 }
 
-fn invalid(member: &str, detail: impl Into<String>) -> Refused {
+fn invalid(field: &str, detail: impl Into<String>) -> Refused {
     Refused::Rejected(ChangeError::Invalid(InvalidField {
-        pointer: format!("/spec/{member}"),
+        pointer: format!("/spec/{field}"),
         detail: detail.into(),
     }))
 }

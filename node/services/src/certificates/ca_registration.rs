@@ -24,20 +24,20 @@ pub struct RegisteringCa {
 impl Signers {
     /// Returns whether the chain's CA requires registration.
     pub(crate) fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let all = self.catalog_cas();
-        all.iter().any(|one| one.requires_registration(chain))
+        let cas = self.catalog_cas();
+        cas.iter().any(|ca| ca.requires_registration(chain))
     }
 
     /// Returns the CA of a chain (leaf first) if it requires registration. The CA is identified by
     /// signature, because the chain was verified against all CAs and a signer can write any issuer
     /// name.
     pub(crate) fn registering_ca(&self, chain: &[CertificateDer<'_>]) -> Option<RegisteringCa> {
-        let all = self.catalog_cas();
-        let known = all.iter().find(|one| one.requires_registration(chain))?;
+        let cas = self.catalog_cas();
+        let issuer = cas.iter().find(|ca| ca.requires_registration(chain))?;
         Some(RegisteringCa {
-            name: known.name.clone(),
-            id: certificate_id(&known.certificate),
-            first_connect: known.authority.first_connect.clone(),
+            name: issuer.name.clone(),
+            id: certificate_id(&issuer.certificate),
+            first_connect: issuer.authority.first_connect.clone(),
         })
     }
 

@@ -26,18 +26,18 @@ pub struct CatalogCa {
 
 impl CatalogCa {
     /// Returns `None` if the CA certificate cannot be parsed.
-    pub(super) fn new(name: Name, revision: u64, authority: CaSpec) -> Option<Self> {
-        let certificate = CertificateDer::from_pem_slice(authority.certificate.as_bytes()).ok()?;
-        let itself = Issuers::from_certificates(std::slice::from_ref(&certificate)).ok();
+    pub(super) fn new(name: Name, revision: u64, spec: CaSpec) -> Option<Self> {
+        let certificate = CertificateDer::from_pem_slice(spec.certificate.as_bytes()).ok()?;
+        let own_issuers = Issuers::from_certificates(std::slice::from_ref(&certificate)).ok();
         Some(Self {
-            confined: itself
-                .filter(|_| authority.only_site)
-                .map(|itself| Arc::new(itself.with_signature_check(true))),
+            confined: own_issuers
+                .filter(|_| spec.only_site)
+                .map(|own_issuers| Arc::new(own_issuers.with_signature_check(true))),
             name,
             revision,
             period: ValidityPeriod::from_certificate(&certificate).ok()?,
-            registers: issuers(&authority.first_connect, &certificate).map(Arc::new),
-            authority,
+            registers: issuers(&spec.first_connect, &certificate).map(Arc::new),
+            authority: spec,
             certificate,
             signer: Arc::default(),
         })
@@ -50,48 +50,50 @@ impl CatalogCa {
     pub(super) fn can_sign(
         &self,
         now: Timestamp,
-        trusts: &dyn Fn(&CertificateDer<'_>) -> bool,
+        is_trusted: &dyn Fn(&CertificateDer<'_>) -> bool,
     ) -> bool {
         self.authority.key.is_some()
             && self.period.status_at(now) == ValidityStatus::Valid
-            && (!self.authority.signs_only || trusts(&self.certificate))
+            && (!self.authority.signs_only || is_trusted(&self.certificate))
     }
 }
 
 /// Selects the named CA, or else the site's newest CA, or else the newest CA without a site.
 /// Rotation therefore only takes creating a new CA. Bootstrap CAs are selected only by name.
 pub(super) fn select_ca<'a>(
-    all: &'a [CatalogCa],
-    named: Option<&Name>,
+    cas: &'a [CatalogCa],
+    requested: Option<&Name>,
     site: Option<&str>,
-    (now, trusts): (Timestamp, &dyn Fn(&CertificateDer<'_>) -> bool),
+    (now, is_trusted): (Timestamp, &dyn Fn(&CertificateDer<'_>) -> bool),
 ) -> Option<&'a CatalogCa> {
-    let able = || all.iter().filter(|one| one.can_sign(now, trusts));
-    if let Some(name) = named {
-        return able().find(|one| one.name == *name);
+    let eligible = || cas.iter().filter(|ca| ca.can_sign(now, is_trusted));
+    if let Some(name) = requested {
+        return eligible().find(|ca| ca.name == *name);
     }
-    let newest = |of: Option<&str>| {
-        able()
-            .filter(|one| !one.authority.is_bootstrap)
-            .filter(|one| one.authority.site.as_ref().map(Name::as_str) == of)
+
+    let newest = |ca_site: Option<&str>| {
+        eligible()
+            .filter(|ca| !ca.authority.is_bootstrap)
+            .filter(|ca| ca.authority.site.as_ref().map(Name::as_str) == ca_site)
             // Prefer a site link's CA regardless of its dates, which come from the cloud's clock.
-            .max_by_key(|one| {
+            .max_by_key(|ca| {
                 (
-                    one.name.as_str().starts_with(LINK_CA_PREFIX),
-                    one.period.not_before,
-                    one.revision,
+                    ca.name.as_str().starts_with(LINK_CA_PREFIX),
+                    ca.period.not_before,
+                    ca.revision,
                 )
             })
     };
-    let of_site = site.and_then(|site| newest(Some(site)));
-    of_site.or_else(|| newest(None))
+
+    let site_ca = site.and_then(|site| newest(Some(site)));
+    site_ca.or_else(|| newest(None))
 }
 
 /// Returns the newest bootstrap CA. Its certificates are valid only for enrollment.
-pub(super) fn select_bootstrap_ca(all: &[CatalogCa], now: Timestamp) -> Option<&CatalogCa> {
-    all.iter()
-        .filter(|one| one.authority.is_bootstrap && one.can_sign(now, &|_| true))
-        .max_by_key(|one| (one.period.not_before, one.revision))
+pub(super) fn select_bootstrap_ca(cas: &[CatalogCa], now: Timestamp) -> Option<&CatalogCa> {
+    cas.iter()
+        .filter(|ca| ca.authority.is_bootstrap && ca.can_sign(now, &|_| true))
+        .max_by_key(|ca| (ca.period.not_before, ca.revision))
 }
 
 #[cfg(test)]

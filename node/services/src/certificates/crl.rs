@@ -17,39 +17,43 @@ const PAGE_SIZE: usize = 1_000;
 impl CertificateIssuer {
     /// Builds a CRL of the revoked and inactive certificates, including recently expired ones: a
     /// certificate must stay listed until a CRL has been issued after its expiry.
-    pub(super) async fn build_crl(&self, authority: &Name) -> Result<Vec<u8>, IssuanceError> {
-        let all = self.signers.catalog_cas();
-        let known = all.iter().find(|one| one.name == *authority);
-        let known = known.ok_or_else(|| IssuanceError::UnknownCa(authority.clone()))?;
-        if known.authority.key.is_none() {
-            return Err(SignError::UnusableCa(authority.clone()).into());
+    pub(super) async fn build_crl(&self, ca_name: &Name) -> Result<Vec<u8>, IssuanceError> {
+        let cas = self.signers.catalog_cas();
+        let ca = cas.iter().find(|item| item.name == *ca_name);
+        let ca = ca.ok_or_else(|| IssuanceError::UnknownCa(ca_name.clone()))?;
+        if ca.authority.key.is_none() {
+            return Err(SignError::UnusableCa(ca_name.clone()).into());
         }
+
         // Build one CRL at a time, since each may scan all certificates.
-        let _turn = self.lists.lock().await;
+        let _guard = self.lists.lock().await;
         let now = self.signers.clock.wall();
         let filter = Filter {
             statuses: vec![Status::Revoked, Status::Inactive],
-            issuer: Some(certificate_id(&known.certificate)),
+            issuer: Some(certificate_id(&ca.certificate)),
             ends_from: Some(before(now, CRL_VALIDITY)),
             ..Filter::default()
         };
-        let (mut listed, mut after) = (Vec::new(), None);
+
+        let mut entries = Vec::new();
+        let mut after = None;
         loop {
             let page = self.router.certificates(filter.clone(), after, PAGE_SIZE);
             let page = page.await?;
-            listed.extend(page.certificates.into_iter().map(|one| CrlEntry {
-                serial: one.serial,
-                since: one.changed_at,
-                is_on_hold: one.status == Status::Inactive,
+            entries.extend(page.certificates.into_iter().map(|item| CrlEntry {
+                serial: item.serial,
+                since: item.changed_at,
+                is_on_hold: item.status == Status::Inactive,
             }));
             after = page.next;
             if after.is_none() {
                 break;
             }
         }
-        let signer = self.signers.signer(known)?;
-        let list = signer.revocation_list(&listed, now);
-        list.map_err(|why| SignError::from(why).into())
+
+        let signer = self.signers.signer(ca)?;
+        let crl = signer.revocation_list(&entries, now);
+        crl.map_err(|error| SignError::from(error).into())
     }
 }
 

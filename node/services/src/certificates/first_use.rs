@@ -38,11 +38,13 @@ async fn record_batch(service: &CertificateService, access: &AccessControl) -> T
         BATCH_SIZE => Ok(Next::After(Duration::ZERO)),
         _ => Ok(Next::Scheduled),
     };
+
     let cas = service.known_cas();
     let writes = batch
         .iter()
         .map(|(leaf, device)| service.record(leaf, device, &cas));
     let results = join_all(writes.collect::<Vec<_>>()).await;
+
     for (entry, result) in batch.into_iter().zip(results) {
         if let Err(error) = result {
             outcome = Err(TaskError::Transient(format!("device {}: {error}", entry.1)));
@@ -64,6 +66,7 @@ impl CertificateService {
         if is_known || self.revocations.read(|revoked| revoked.contains(&id)) {
             return Ok(());
         }
+
         let Ok(mut certificate) = parse_certificate_record(leaf, cas) else {
             return Ok(());
         };
@@ -76,6 +79,7 @@ impl CertificateService {
             last_used: Some(floor_to_hour(self.clock.wall())),
             ..certificate
         };
+
         match self
             .router
             .put_certificate(certificate, CertificatePrecondition::Nothing)

@@ -95,12 +95,12 @@ fn downlink_name(document: &str) -> Name {
 }
 
 /// Makes every node read the policies of certificates. Only the first call changes the catalog.
-async fn enable(services: &Services, by: &str) -> Result<(), catalog::Refused> {
+async fn enable(services: &Services, actor: &str) -> Result<(), catalog::Refused> {
     let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
-    if versions(services, &placeholder).is_some_and(|(_, known)| known.is_attachable()) {
+    if versions(services, &placeholder).is_some_and(|(_, policy)| policy.is_attachable()) {
         return Ok(());
     }
-    Box::pin(ensure_placeholder(services, by)).await
+    Box::pin(ensure_placeholder(services, actor)).await
 }
 
 /// Attaches or replaces a policy that has passed [`check_inline_policy`]. Idempotent.
@@ -109,23 +109,23 @@ pub async fn put(
     id: CertificateId,
     name: &Name,
     document: &str,
-    by: &str,
+    actor: &str,
 ) -> Result<PolicyUpdate, Refused> {
     if !is_supported(services) {
-        let why =
+        let reason =
             "an inline policy needs release 0.4 on every node, without `cluster.hold_release`";
-        return Err(catalog::Refused::from(ChangeError::State(why.to_owned())).into());
+        return Err(catalog::Refused::from(ChangeError::State(reason.to_owned())).into());
     }
 
-    prepare(services, document, by).await?;
-    let changed = change(services, id, |record| {
+    prepare(services, document, actor).await?;
+    let update = change(services, id, |record| {
         record.inline_policies.insert(name.clone(), document.into());
         add_name(services, record, name);
     })
     .await?;
     // A concurrent deletion of the placeholder may have missed this certificate.
-    enable(services, by).await?;
-    Ok(changed)
+    enable(services, actor).await?;
+    Ok(update)
 }
 
 /// Moves an unused catalog policy into a certificate, if `policy.inline` matches its name. Returns `None` if the policy
@@ -134,16 +134,17 @@ pub async fn move_from_catalog(
     services: &Services,
     certificate: &Certificate,
     name: &Name,
-    by: &str,
+    actor: &str,
 ) -> Result<Option<PolicyUpdate>, Refused> {
     if !services.cluster.0.access.is_inline_name(name) {
         return Ok(None);
     }
+
     let unused = services.catalog.read(|catalog| {
         let policy = catalog.get(Kind::Policy, name)?;
-        let known = Versions::from_resource(policy);
+        let versions = Versions::from_resource(policy);
         let is_required = catalog.required_by(Kind::Policy, name).next().is_some();
-        (!is_required && !known.is_attached && known.all.len() == 1).then(|| {
+        (!is_required && !versions.is_attached && versions.all.len() == 1).then(|| {
             (
                 policy.revision,
                 Kind::Policy.redact(&policy.spec).into_owned(),
@@ -156,19 +157,19 @@ pub async fn move_from_catalog(
         return Ok(None);
     };
 
-    let changed = put(services, certificate.id, name, &document, by).await?;
-    let unchanged = Conditions {
+    let update = put(services, certificate.id, name, &document, actor).await?;
+    let if_unchanged = Conditions {
         matches: Some(RevisionMatch::OneOf(vec![revision])),
         differs: None,
     };
-    match revise(services, name, (Verb::Delete, unchanged), by).await {
+    match revise(services, name, (Verb::Delete, if_unchanged), actor).await {
         // A concurrent retry may have deleted it.
         Ok(_)
         | Err(catalog::Refused::Rejected(
             ChangeError::NotFound(..) | ChangeError::Condition { current: None },
-        )) => Ok(Some(changed)),
+        )) => Ok(Some(update)),
         Err(catalog::Refused::Rejected(_)) => Ok(None),
-        Err(refused) => Err(refused.into()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -177,7 +178,7 @@ pub async fn move_from_catalog(
 pub(crate) async fn prepare_import(
     services: &Services,
     record: &mut Certificate,
-    by: &str,
+    actor: &str,
 ) -> Result<(), Refused> {
     for (name, document) in std::mem::take(&mut record.inline_policies) {
         if !record.policies.contains(&name) {
@@ -186,7 +187,7 @@ pub(crate) async fn prepare_import(
             )));
         }
         if accepts(services, &record.inline_policies, &name, &document) {
-            prepare(services, &document, by).await?;
+            prepare(services, &document, actor).await?;
             record.inline_policies.insert(name, document);
             continue;
         }
@@ -196,15 +197,19 @@ pub(crate) async fn prepare_import(
         {
             return Err(Refused::Malformed(format!("its policy {name}: {error}")));
         }
-        let shared = Name::parse(&hash(&document)).expect("a valid name");
+
+        let shared_name = Name::parse(&hash(&document)).expect("a valid name");
         let create = (Verb::Create(document.to_string()), Conditions::default());
-        match revise(services, &shared, create, by).await {
+        match revise(services, &shared_name, create, actor).await {
             Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {},
-            Err(refused) => return Err(refused.into()),
+            Err(error) => return Err(error.into()),
         }
-        record.policies.retain(|one| *one != name && *one != shared);
-        record.policies.push(shared);
+        record
+            .policies
+            .retain(|policy| *policy != name && *policy != shared_name);
+        record.policies.push(shared_name);
     }
+
     record.policies.sort_unstable();
     Ok(())
 }

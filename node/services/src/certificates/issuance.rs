@@ -73,7 +73,10 @@ impl RecentEnrolments {
     }
 
     pub(crate) fn has_key(&self, device: &DeviceId, key: &str) -> bool {
-        self.0.lock().get(device).is_some_and(|fresh| fresh == key)
+        self.0
+            .lock()
+            .get(device)
+            .is_some_and(|enrolled_key| enrolled_key == key)
     }
 }
 
@@ -152,27 +155,27 @@ pub enum IssuanceError {
 }
 
 impl From<IssuanceError> for ServiceError {
-    fn from(unsigned: IssuanceError) -> Self {
-        let kind = match unsigned {
+    fn from(error: IssuanceError) -> Self {
+        let kind = match error {
             IssuanceError::Storage(refused) => return refused.into(),
             IssuanceError::NoCa(_) => Kind::Conflict,
             IssuanceError::UnknownCa(_) => Kind::NotFound,
             IssuanceError::Failed(_) => Kind::Internal,
         };
-        Self::new(kind).with_detail(unsigned.to_string())
+        Self::new(kind).with_detail(error.to_string())
     }
 }
 
 impl From<SignError> for IssuanceError {
     fn from(error: SignError) -> Self {
-        let told = error.to_string();
+        let message = error.to_string();
         match error {
             SignError::NoEligibleCa(_)
             | SignError::UnusableCa(_)
             | SignError::NoBootstrap
             | SignError::UndecryptableKey(_)
-            | SignError::Signer(SignerError::Expired(_)) => Self::NoCa(told),
-            SignError::Signer(_) => Self::Failed(told),
+            | SignError::Signer(SignerError::Expired(_)) => Self::NoCa(message),
+            SignError::Signer(_) => Self::Failed(message),
         }
     }
 }

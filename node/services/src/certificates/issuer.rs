@@ -112,12 +112,13 @@ impl CertificateIssuer {
         order: &SigningOrder,
     ) -> Result<SignedCertificate, IssuanceError> {
         if let Some(name) = &order.authority {
-            let all = self.signers.catalog_cas();
-            let is_there = |one: &CatalogCa| one.name == *name && !one.authority.is_bootstrap;
-            if !all.iter().any(is_there) {
+            let cas = self.signers.catalog_cas();
+            let is_requested_ca = |ca: &CatalogCa| ca.name == *name && !ca.authority.is_bootstrap;
+            if !cas.iter().any(is_requested_ca) {
                 return Err(IssuanceError::UnknownCa(name.clone()));
             }
         }
+
         let issued = self.signers.sign(&IssueRequest {
             device: Some(&order.device),
             request: Some(&order.request),
@@ -127,6 +128,7 @@ impl CertificateIssuer {
         })?;
         let period = ValidityPeriod::from_certificate(&issued.certificate.der);
         let period = period.map_err(|error| IssuanceError::Failed(error.to_string()))?;
+
         self.register_issued(&issued, order).await?;
         tracing::info!(device = %order.device, authority = %issued.authority, "issued a device certificate");
         Ok(SignedCertificate {
@@ -140,38 +142,40 @@ impl CertificateIssuer {
     /// it is assigned to a device.
     pub(crate) async fn issue_pending(
         &self,
-        request: Option<&SigningRequest>,
+        csr: Option<&SigningRequest>,
     ) -> Result<(CertificateId, IssuedCertificate), IssuanceError> {
         let status = Status::PendingActivation;
-        let (kept, issued) = self
-            .sign_and_register_unassigned(request, status, ORIGIN_CLAIM, ClientIdScope::Default)
+        let (record, issued) = self
+            .sign_and_register_unassigned(csr, status, ORIGIN_CLAIM, ClientIdScope::Default)
             .await?;
-        Ok((kept.id, issued))
+        Ok((record.id, issued))
     }
 
     /// Assigns a pending certificate to its device.
     async fn assign_to_device(
         &self,
         device: &DeviceId,
-        waiting: &PendingCertificate,
+        pending: &PendingCertificate,
     ) -> Result<SignedCertificate, IssuanceError> {
-        let known = &waiting.certificate;
-        let der = CertificateDer::from_pem_slice(known.pem.as_bytes());
+        let current = &pending.certificate;
+        let der = CertificateDer::from_pem_slice(current.pem.as_bytes());
         let der = der.map_err(|error| IssuanceError::Failed(error.to_string()))?;
-        let wanted = certificates::Certificate {
+
+        let updated = certificates::Certificate {
             device: Some(device.clone()),
-            status: waiting.status,
-            policies: waiting.policies.clone(),
-            ..known.clone()
+            status: pending.status,
+            policies: pending.policies.clone(),
+            ..current.clone()
         };
-        let kept = self
-            .put_record(wanted, CertificatePrecondition::Revision(known.revision))
+        let stored = self
+            .put_record(updated, CertificatePrecondition::Revision(current.revision))
             .await?;
-        tracing::info!(%device, certificate = %kept.id, "assigned a certificate to a device");
+
+        tracing::info!(%device, certificate = %stored.id, "assigned a certificate to a device");
         Ok(SignedCertificate {
             der,
-            pem: kept.pem,
-            ends_at: kept.not_after,
+            pem: stored.pem,
+            ends_at: stored.not_after,
         })
     }
 
@@ -185,15 +189,17 @@ impl CertificateIssuer {
         if !self.router.has_certificates() {
             return Ok(());
         }
-        let shown = order.replaces.as_ref();
-        let retired = shown.filter(|shown| !self.is_shared(shown));
-        let replaced = match (retired, shown) {
+
+        let presented = order.replaces.as_ref();
+        let retired = presented.filter(|presented| !self.is_shared(presented));
+        let replaced = match (retired, presented) {
             (Some(own), _) => Some(self.predecessor_record(own, order).await?),
             (None, Some(shared)) => self.router.certificate(&certificate_id(shared)).await?,
             (None, None) => None,
         };
-        let signer = std::slice::from_ref(&issued.issuer);
-        let row = parse_certificate_record(&issued.certificate.der, signer)
+
+        let issuers = std::slice::from_ref(&issued.issuer);
+        let row = parse_certificate_record(&issued.certificate.der, issuers)
             .map_err(IssuanceError::Failed)?;
         // A renewed certificate inherits its predecessor's permissions.
         let inherited = replaced.unwrap_or_else(|| row.clone());
@@ -222,9 +228,10 @@ impl CertificateIssuer {
         if self.shared.iter().any(|name| name == device.as_str()) {
             return Ok(None);
         }
-        if let Some(known) = self.router.certificate(&id).await? {
-            return Ok(Some(known));
+        if let Some(existing) = self.router.certificate(&id).await? {
+            return Ok(Some(existing));
         }
+
         let row = certificates::Certificate {
             device: Some(device.clone()),
             origin: "seen".to_owned(),
@@ -238,29 +245,30 @@ impl CertificateIssuer {
     /// Returns whether many devices share the certificate. If so, it must stay valid after one of
     /// them renews.
     fn is_shared(&self, certificate: &CertificateDer<'_>) -> bool {
-        let bearer = CertificateIdentity::from_certificate(certificate);
-        bearer.is_ok_and(|bearer| self.shared.contains(&bearer.common_name))
+        let identity = CertificateIdentity::from_certificate(certificate);
+        identity.is_ok_and(|identity| self.shared.contains(&identity.common_name))
     }
 
     /// Finds the certificate issued for the same key when the device enrolled.
     async fn find_issued_for_key(
         &self,
         device: &DeviceId,
-        request: &SigningRequest,
+        csr: &SigningRequest,
     ) -> Result<Option<CertificateDer<'static>>, IssuanceError> {
-        let known = self.router.certificates_of(device).await?;
+        let stored = self.router.certificates_of(device).await?;
         let now = self.signers.now();
-        let same = known
+        let matching = stored
             .iter()
-            .filter(|known| known.status == Status::Active && known.not_after > now)
-            .filter_map(|known| {
-                let certificate = CertificateDer::from_pem_slice(known.pem.as_bytes()).ok()?;
-                let is_same = request.is_for_key_of(&certificate);
-                is_same.then_some((known.made_at, certificate))
+            .filter(|stored| stored.status == Status::Active && stored.not_after > now)
+            .filter_map(|stored| {
+                let certificate = CertificateDer::from_pem_slice(stored.pem.as_bytes()).ok()?;
+                let is_same = csr.is_for_key_of(&certificate);
+                is_same.then_some((stored.made_at, certificate))
             });
+
         // Later certificates that were lost in transit are successors of the first one and are
         // retired with it.
-        let first = same.min_by_key(|(made_at, _)| *made_at);
+        let first = matching.min_by_key(|(created_at, _)| *created_at);
         Ok(first.map(|(_, certificate)| certificate))
     }
 
@@ -268,14 +276,15 @@ impl CertificateIssuer {
     /// that it can be retired later.
     async fn predecessor_record(
         &self,
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         order: &SigningOrder,
     ) -> Result<certificates::Certificate, IssuanceError> {
-        if let Some(known) = self.router.certificate(&certificate_id(shown)).await? {
-            return Ok(known);
+        if let Some(existing) = self.router.certificate(&certificate_id(presented)).await? {
+            return Ok(existing);
         }
-        let authorities = self.signers.trusted.device_cas();
-        let row = parse_certificate_record(shown, &authorities).map_err(IssuanceError::Failed)?;
+
+        let cas = self.signers.trusted.device_cas();
+        let row = parse_certificate_record(presented, &cas).map_err(IssuanceError::Failed)?;
         let row = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: "seen".to_owned(),
@@ -288,56 +297,59 @@ impl CertificateIssuer {
     async fn put_record(
         &self,
         row: certificates::Certificate,
-        expect: CertificatePrecondition,
+        precondition: CertificatePrecondition,
     ) -> Result<certificates::Certificate, IssuanceError> {
-        let kept = self.router.put_certificate(row, expect).await;
-        kept.map_err(|error| match error {
+        let result = self.router.put_certificate(row, precondition).await;
+        result.map_err(|error| match error {
             CertificateError::Refused(refused) => refused.into(),
-            CertificateError::Conflict(why) => IssuanceError::Failed(why.to_string()),
+            CertificateError::Conflict(conflict) => IssuanceError::Failed(conflict.to_string()),
         })
     }
 
     /// Issues and registers a certificate that names no device. Generates a key if there is no CSR.
     async fn sign_and_register_unassigned(
         &self,
-        request: Option<&SigningRequest>,
+        csr: Option<&SigningRequest>,
         status: Status,
-        door: &str,
+        method: &str,
         client_ids: ClientIdScope,
     ) -> Result<(certificates::Certificate, IssuedCertificate), IssuanceError> {
         if !self.router.has_certificates() {
             // Without a record, the certificate could never be assigned to a device.
-            let why =
+            let reason =
                 "a node of the cluster runs a release without certificate records: update it first";
-            return Err(IssuanceError::NoCa(why.to_owned()));
+            return Err(IssuanceError::NoCa(reason.to_owned()));
         }
-        let key = match request {
+
+        let key = match csr {
             Some(_) => None,
             None => Some(self.keys.generate(self.signers.device_keys(None)).await?),
         };
-        let request_of_key = key.as_ref().map(NewKey::signing_request).transpose();
-        let request_of_key = request_of_key.map_err(SignError::from)?;
+        let generated_csr = key.as_ref().map(NewKey::signing_request).transpose();
+        let generated_csr = generated_csr.map_err(SignError::from)?;
+
         let mut issued = self.signers.sign(&IssueRequest {
             device: None,
-            request: request.or(request_of_key.as_ref()),
+            request: csr.or(generated_csr.as_ref()),
             authority: None,
             site: None,
             life: self.validity.device,
         })?;
         issued.key = key.as_ref().map(NewKey::pem);
-        let signer = std::slice::from_ref(&issued.issuer);
-        let row = parse_certificate_record(&issued.certificate.der, signer)
+
+        let issuers = std::slice::from_ref(&issued.issuer);
+        let row = parse_certificate_record(&issued.certificate.der, issuers)
             .map_err(IssuanceError::Failed)?;
         let row = certificates::Certificate {
             status,
-            origin: door.to_owned(),
+            origin: method.to_owned(),
             client_ids,
             ..row
         };
-        let kept = self
+        let record = self
             .put_record(row, CertificatePrecondition::Nothing)
             .await?;
-        Ok((kept, issued))
+        Ok((record, issued))
     }
 
     /// Checks that a bootstrap certificate is currently valid. The chain, leaf first, was verified
@@ -416,9 +428,9 @@ impl CertificateIssuer {
     /// Returns the CRL of a CA (RFC 5280, DER).
     pub fn revocation_list<'a>(
         &'a self,
-        authority: &'a Name,
+        ca_name: &'a Name,
     ) -> BoxFuture<'a, Result<Vec<u8>, IssuanceError>> {
-        Box::pin(self.build_crl(authority))
+        Box::pin(self.build_crl(ca_name))
     }
 
     /// Returns the code that a CA must sign on import, as proof of key possession. It is the same
@@ -426,7 +438,7 @@ impl CertificateIssuer {
     pub fn registration_code(&self) -> BoxFuture<'_, Result<String, IssuanceError>> {
         Box::pin(async move {
             let code = self.signers.registration_code().await;
-            code.map_err(|refused| IssuanceError::Failed(refused.to_string()))
+            code.map_err(|error| IssuanceError::Failed(error.to_string()))
         })
     }
 
@@ -455,18 +467,18 @@ impl CertificateIssuer {
     pub(crate) fn given<'a>(
         &'a self,
         device: &'a DeviceId,
-        request: &'a SigningRequest,
+        csr: &'a SigningRequest,
     ) -> BoxFuture<'a, Result<Option<CertificateDer<'static>>, IssuanceError>> {
-        Box::pin(self.find_issued_for_key(device, request))
+        Box::pin(self.find_issued_for_key(device, csr))
     }
 
     /// Attaches an already issued certificate to its device.
     pub(crate) fn hand_out<'a>(
         &'a self,
         device: &'a DeviceId,
-        waiting: &'a PendingCertificate,
+        pending: &'a PendingCertificate,
     ) -> BoxFuture<'a, Result<SignedCertificate, IssuanceError>> {
-        Box::pin(self.assign_to_device(device, waiting))
+        Box::pin(self.assign_to_device(device, pending))
     }
 
     /// Signs a certificate.
@@ -480,14 +492,14 @@ impl CertificateIssuer {
     /// Issues a certificate without a device, for a CSR or for a generated key.
     pub fn make(
         &self,
-        request: Option<SigningRequest>,
+        csr: Option<SigningRequest>,
         status: Status,
-        door: &'static str,
+        method: &'static str,
         client_ids: ClientIdScope,
     ) -> BoxFuture<'_, Result<UnattachedCertificate, IssuanceError>> {
         Box::pin(async move {
             let (certificate, issued) = self
-                .sign_and_register_unassigned(request.as_ref(), status, door, client_ids)
+                .sign_and_register_unassigned(csr.as_ref(), status, method, client_ids)
                 .await?;
             tracing::info!(certificate = %certificate.id, authority = %issued.authority, "issued a certificate that is not assigned to a device yet");
             let public = public_key_pem(&issued.certificate.der);

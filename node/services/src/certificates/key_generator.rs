@@ -36,17 +36,19 @@ impl KeyGenerator {
             return NewKey::generate(kind)
                 .map_err(|error| IssuanceError::Failed(error.to_string()));
         }
-        let Ok(_place) = self.places.try_acquire() else {
+
+        let Ok(_queue_slot) = self.places.try_acquire() else {
             tracing::debug!(
                 waiting = WAITING_MAX,
                 "too many RSA key requests are waiting"
             );
             return Err(Refused::Overloaded.into());
         };
-        let _turn = self.turns.acquire().await;
-        let made = spawn_blocking(move || NewKey::generate(kind)).await;
-        let made = made.map_err(|panic| IssuanceError::Failed(panic.to_string()))?;
-        made.map_err(|error| IssuanceError::Failed(error.to_string()))
+        let _permit = self.turns.acquire().await;
+
+        let result = spawn_blocking(move || NewKey::generate(kind)).await;
+        let result = result.map_err(|panic| IssuanceError::Failed(panic.to_string()))?;
+        result.map_err(|error| IssuanceError::Failed(error.to_string()))
     }
 }
 

@@ -100,34 +100,39 @@ impl CertificateService {
     }
 
     async fn set(&self, id: CertificateId, status: Status) -> Result<StatusChange, Refused> {
-        if self.known_cas().iter().any(|one| certificate_id(one) == id) {
-            let why = "this is a CA certificate: the certificates that it signed stay valid until \
+        if self.known_cas().iter().any(|ca| certificate_id(ca) == id) {
+            let reason = "this is a CA certificate: the certificates that it signed stay valid until \
                        you remove it from `tls.ca` or from the catalog (`umbel ctl delete \
                        authority NAME`)";
-            return Err(Refused::NotFound(why.to_owned()));
+            return Err(Refused::NotFound(reason.to_owned()));
         }
-        let known = self.router.certificate(&id).await?;
-        let bearers = if status == Status::Active {
+
+        let existing = self.router.certificate(&id).await?;
+        let clients = if status == Status::Active {
             BTreeSet::new()
         } else {
-            let device = known.as_ref().and_then(|known| known.device.clone());
+            let device = existing
+                .as_ref()
+                .and_then(|existing| existing.device.clone());
             self.connected_clients(&[id], device).await
         };
-        let certificate = match known {
-            Some(known) => known,
+
+        let certificate = match existing {
+            Some(existing) => existing,
             None if status == Status::Active => {
-                let refused = self.revocations.read(|revoked| revoked.contains(&id));
-                if !refused {
+                let is_revoked = self.revocations.read(|revoked| revoked.contains(&id));
+                if !is_revoked {
                     return Err(unknown(id));
                 }
                 Certificate::from_id(id, status)
             },
-            None => placeholder_record(id, &bearers),
+            None => placeholder_record(id, &clients),
         };
-        let wanted = self.store_status(certificate, status).await?;
-        let (disconnected, remaining) = self.wait_for_disconnects(&[id], None, bearers).await;
+
+        let stored = self.store_status(certificate, status).await?;
+        let (disconnected, remaining) = self.wait_for_disconnects(&[id], None, clients).await;
         Ok(StatusChange {
-            certificates: vec![wanted],
+            certificates: vec![stored],
             disconnected,
             remaining,
         })
@@ -136,58 +141,65 @@ impl CertificateService {
     /// Sets a certificate's status in the revocation list and in the registry.
     async fn store_status(
         &self,
-        known: Certificate,
+        current: Certificate,
         status: Status,
     ) -> Result<Certificate, Refused> {
-        let (id, from) = (known.id, known.status);
+        let id = current.id;
+        let from = current.status;
         if !from.may_become(status) {
             return Err(
                 CertificateError::from(CertificateConflict::Status { from, to: status }).into(),
             );
         }
-        let until = known.not_after;
-        let wanted = Certificate { status, ..known };
-        if is_refused(&wanted) {
+
+        let until = current.not_after;
+        let updated = Certificate { status, ..current };
+        if is_refused(&updated) {
             self.update_revocation_list(&[RevocationUpdate::Refuse { id, until }])
                 .await?;
         }
-        let kept = self
+
+        let stored = self
             .router
-            .put_certificate(wanted, CertificatePrecondition::Anything)
+            .put_certificate(updated, CertificatePrecondition::Anything)
             .await?;
         let was_refused =
             from.is_refused() || self.revocations.read(|revoked| revoked.contains(&id));
-        if !is_refused(&kept) && was_refused {
+        if !is_refused(&stored) && was_refused {
             self.update_revocation_list(&[RevocationUpdate::Admit { id, until }])
                 .await?;
         }
-        Ok(kept)
+        Ok(stored)
     }
 
     /// Returns a device's unrevoked certificates. If all are revoked, returns those, so that a
     /// retry gets the same response.
     async fn revocable(&self, device: &DeviceId) -> Result<Vec<Certificate>, Refused> {
-        let mut known = self.router.certificates_of(device).await?;
+        let mut certificates = self.router.certificates_of(device).await?;
         if let Some(id) = self.session_certificate(device).await?
-            && !known.iter().any(|one| one.id == id)
+            && !certificates.iter().any(|certificate| certificate.id == id)
         {
-            let mut found = self.router.certificate(&id).await?;
-            if found.is_none() {
+            let mut record = self.router.certificate(&id).await?;
+            if record.is_none() {
                 // Register it first. Only the session knows this certificate, so a retry after a
                 // partial failure would not find it.
-                let seen = placeholder_record(id, &BTreeSet::from([device.clone().into()]));
-                let kept = self
+                let placeholder = placeholder_record(id, &BTreeSet::from([device.clone().into()]));
+                let stored = self
                     .router
-                    .put_certificate(seen.clone(), CertificatePrecondition::Nothing)
+                    .put_certificate(placeholder.clone(), CertificatePrecondition::Nothing)
                     .await;
-                found = Some(kept.unwrap_or(seen));
+                record = Some(stored.unwrap_or(placeholder));
             }
-            known.extend(found);
+            certificates.extend(record);
         }
-        if known.iter().any(|one| one.status != Status::Revoked) {
-            known.retain(|one| one.status != Status::Revoked);
+
+        if certificates
+            .iter()
+            .any(|certificate| certificate.status != Status::Revoked)
+        {
+            certificates.retain(|certificate| certificate.status != Status::Revoked);
         }
-        Ok(known)
+        Ok(certificates)
     }
 
     async fn revoke_all(
@@ -195,58 +207,65 @@ impl CertificateService {
         device: DeviceId,
         until: Option<Timestamp>,
     ) -> Result<StatusChange, Refused> {
-        let known = self.revocable(&device).await?;
-        if known.is_empty() && until.is_none() {
-            let why = format!(
+        let revocable = self.revocable(&device).await?;
+        if revocable.is_empty() && until.is_none() {
+            let reason = format!(
                 "no certificate of {device} is known that could be revoked: use `until` to block all that were issued before now"
             );
-            return Err(Refused::NotFound(why));
+            return Err(Refused::NotFound(reason));
         }
-        let ids: Vec<_> = known.iter().map(|one| one.id).collect();
-        let (mut bearers, mut client) = (
-            self.connected_clients(&ids, Some(device.clone())).await,
-            None,
-        );
-        let refuse = |one: &Certificate| RevocationUpdate::Refuse {
-            id: one.id,
-            until: one.not_after,
+
+        let ids: Vec<_> = revocable.iter().map(|certificate| certificate.id).collect();
+        let mut clients = self.connected_clients(&ids, Some(device.clone())).await;
+        let mut client = None;
+
+        let to_update = |certificate: &Certificate| RevocationUpdate::Refuse {
+            id: certificate.id,
+            until: certificate.not_after,
         };
-        let mut orders: Vec<_> = known.iter().map(refuse).collect();
-        let of = device.clone();
-        let made_before = RevocationUpdate::issuance_cutoff(self.clock.wall());
+        let mut updates: Vec<_> = revocable.iter().map(to_update).collect();
+        let device_id = device.clone();
+        let issued_before = RevocationUpdate::issuance_cutoff(self.clock.wall());
+
         if let Some(until) = until {
-            let refused = ClientId::from(device.clone());
-            if self.is_connected(&refused).await {
-                bearers.insert(refused.clone());
-                client = Some(refused);
+            let banned_client = ClientId::from(device.clone());
+            if self.is_connected(&banned_client).await {
+                clients.insert(banned_client.clone());
+                client = Some(banned_client);
             }
-            orders.push(RevocationUpdate::RefuseDevice {
+            updates.push(RevocationUpdate::RefuseDevice {
                 device,
-                made_before,
+                made_before: issued_before,
                 until,
             });
         }
+
         // One commit revokes all of the device's certificates atomically.
-        self.update_revocation_list(&orders).await?;
+        self.update_revocation_list(&updates).await?;
         if until.is_some() {
-            self.sync_ban(&of).await?;
+            self.sync_ban(&device_id).await?;
             // Certificates issued after the response must be valid, even from a node whose clock is
             // behind.
-            let rest = made_before.since(self.clock.wall()).min(CLOCK_SKEW_MAX);
-            sleep(rest + CLOCK_SKEW_MAX).await;
+            let until_cutoff = issued_before.since(self.clock.wall()).min(CLOCK_SKEW_MAX);
+            sleep(until_cutoff + CLOCK_SKEW_MAX).await;
         }
-        let mut certificates = Vec::with_capacity(known.len());
-        for one in known {
-            certificates.push(self.store_status(one, Status::Revoked).await?);
+
+        let mut certificates = Vec::with_capacity(revocable.len());
+        for certificate in revocable {
+            certificates.push(self.store_status(certificate, Status::Revoked).await?);
         }
-        let (disconnected, remaining) = self.wait_for_disconnects(&ids, client, bearers).await;
+        let (disconnected, remaining) = self.wait_for_disconnects(&ids, client, clients).await;
+
         // Also revoke renewals that were in flight. The revoked certificates can start no further
         // ones.
-        let mut late = self.router.certificates_of(&of).await?;
-        late.retain(|one| !one.status.is_refused() && !ids.contains(&one.id));
-        for one in late {
-            certificates.push(self.store_status(one, Status::Revoked).await?);
+        let mut renewals = self.router.certificates_of(&device_id).await?;
+        renewals.retain(|certificate| {
+            !certificate.status.is_refused() && !ids.contains(&certificate.id)
+        });
+        for certificate in renewals {
+            certificates.push(self.store_status(certificate, Status::Revoked).await?);
         }
+
         Ok(StatusChange {
             certificates,
             disconnected,
@@ -261,13 +280,13 @@ impl CertificateService {
         ids: &[CertificateId],
         device: Option<DeviceId>,
     ) -> BTreeSet<ClientId> {
-        let mut bearers = self.cluster.certificate_clients(ids).await;
+        let mut clients = self.cluster.certificate_clients(ids).await;
         if let Some(client) = device.map(ClientId::from)
             && self.is_connected_with(&client, ids).await
         {
-            bearers.insert(client);
+            clients.insert(client);
         }
-        bearers
+        clients
     }
 
     /// Returns whether the client's record shows a connection with one of these certificates.
@@ -291,7 +310,7 @@ impl CertificateService {
     ) -> Result<Option<CertificateId>, Refused> {
         let view = self.router.device(device).await?;
         let session = view.and_then(|view| view.record.session.clone());
-        let own = session.filter(|session| {
+        let own_session = session.filter(|session| {
             let proof = self.proofs.get(&session.listener);
             proof.is_none_or(|proof| *proof == ClientIdProof::Own)
                 && IdClaim::of(&session.listener) != IdClaim::Policy
@@ -299,7 +318,7 @@ impl CertificateService {
                     .listener
                     .contains(umbel_core::device::PROFILE_SEPARATOR)
         });
-        Ok(own.and_then(|session| session.principal.parse().ok()))
+        Ok(own_session.and_then(|session| session.principal.parse().ok()))
     }
 
     async fn is_connected(&self, client: &ClientId) -> bool {
@@ -307,9 +326,9 @@ impl CertificateService {
         view.is_ok_and(|view| view.is_some_and(|view| view.record.is_connected()))
     }
 
-    async fn update_revocation_list(&self, orders: &[RevocationUpdate]) -> Result<(), Refused> {
-        let ordered = self.revocations.submit(orders).await;
-        ordered.map_err(|error| Refused::List(refused(error)))
+    async fn update_revocation_list(&self, updates: &[RevocationUpdate]) -> Result<(), Refused> {
+        let result = self.revocations.submit(updates).await;
+        result.map_err(|error| Refused::List(refused(error)))
     }
 
     /// Waits for the affected clients to disconnect. Returns the disconnected and the remaining
@@ -318,13 +337,14 @@ impl CertificateService {
         &self,
         ids: &[CertificateId],
         client: Option<ClientId>,
-        bearers: BTreeSet<ClientId>,
+        clients: BTreeSet<ClientId>,
     ) -> (Vec<ClientId>, Vec<ClientId>) {
-        let until = Instant::now() + DISCONNECT_TIMEOUT;
-        let mut left = bearers.clone();
-        while !left.is_empty() && Instant::now() < until {
+        let deadline = Instant::now() + DISCONNECT_TIMEOUT;
+        let mut remaining = clients.clone();
+
+        while !remaining.is_empty() && Instant::now() < deadline {
             let mut connected = self.cluster.certificate_clients(ids).await;
-            for client in &left {
+            for client in &remaining {
                 if !connected.contains(client) && self.is_connected_with(client, ids).await {
                     connected.insert(client.clone());
                 }
@@ -334,13 +354,15 @@ impl CertificateService {
             {
                 connected.insert(client.clone());
             }
-            left.retain(|client| connected.contains(client));
-            if !left.is_empty() {
+
+            remaining.retain(|client| connected.contains(client));
+            if !remaining.is_empty() {
                 sleep(POLL_INTERVAL).await;
             }
         }
-        let gone = bearers.difference(&left).cloned().collect();
-        (gone, left.into_iter().collect())
+
+        let disconnected = clients.difference(&remaining).cloned().collect();
+        (disconnected, remaining.into_iter().collect())
     }
 
     /// Returns the CAs from the trust file and the catalog.
@@ -348,10 +370,11 @@ impl CertificateService {
         let files = self.authorities.iter();
         let files = files.filter_map(|file| load_certificates(file).ok());
         let mut trusted: Vec<_> = files.flatten().collect();
+
         self.catalog.read(|catalog| {
-            for (_, authority) in catalog.list(Kind::Authority, None) {
+            for (_, resource) in catalog.list(Kind::Authority, None) {
                 let spec: serde_json::Value =
-                    serde_json::from_str(&authority.spec).unwrap_or_default();
+                    serde_json::from_str(&resource.spec).unwrap_or_default();
                 let pem = spec.get("certificate").and_then(serde_json::Value::as_str);
                 let der = pem.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
                 trusted.extend(der);
@@ -363,11 +386,12 @@ impl CertificateService {
     fn parse_pem(&self, pem: &str) -> Result<Certificate, Refused> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes());
         let der =
-            der.map_err(|_foreign| Refused::Malformed("it is not a PEM certificate".to_owned()))?;
-        let read = parse_certificate_record(&der, &self.known_cas()).map_err(Refused::Malformed)?;
+            der.map_err(|_error| Refused::Malformed("it is not a PEM certificate".to_owned()))?;
+        let parsed =
+            parse_certificate_record(&der, &self.known_cas()).map_err(Refused::Malformed)?;
         Ok(Certificate {
             pem: pem.to_owned(),
-            ..read
+            ..parsed
         })
     }
 }
@@ -381,8 +405,8 @@ fn is_refused(certificate: &Certificate) -> bool {
 }
 
 /// Builds the record of a certificate that is known only from its connections.
-fn placeholder_record(id: CertificateId, bearers: &BTreeSet<ClientId>) -> Certificate {
-    let mut devices = bearers.iter().filter_map(ClientId::as_device);
+fn placeholder_record(id: CertificateId, clients: &BTreeSet<ClientId>) -> Certificate {
+    let mut devices = clients.iter().filter_map(ClientId::as_device);
     // A shared certificate belongs to no device.
     let device = match (devices.next(), devices.next()) {
         (Some(only), None) => Some(only),
@@ -406,8 +430,8 @@ fn refused(error: RevocationError) -> catalog::Refused {
         },
         RevocationError::Meta(MetaError::Unknown) => catalog::Refused::Unknown,
         // Errors from other nodes arrive as text.
-        RevocationError::Meta(MetaError::Failed(why))
-            if why == ProposeError::StorageFull.to_string() =>
+        RevocationError::Meta(MetaError::Failed(reason))
+            if reason == ProposeError::StorageFull.to_string() =>
         {
             catalog::Refused::StorageFull
         },
@@ -415,9 +439,9 @@ fn refused(error: RevocationError) -> catalog::Refused {
         RevocationError::TooOld(_) => catalog::Refused::Busy(
             "a node of the cluster runs a release that cannot revoke certificates: update it first",
         ),
-        RevocationError::Meta(MetaError::Failed(why)) => {
-            tracing::warn!(%why, "cannot commit a change to the certificate revocation list");
-            catalog::Refused::Internal(why)
+        RevocationError::Meta(MetaError::Failed(reason)) => {
+            tracing::warn!(why = %reason, "cannot commit a change to the certificate revocation list");
+            catalog::Refused::Internal(reason)
         },
     }
 }

@@ -43,25 +43,26 @@ pub async fn attach(
     services: &Services,
     id: CertificateId,
     policy: &Name,
-    by: &str,
+    actor: &str,
 ) -> Result<PolicyUpdate, Refused> {
-    mark_attached(services, policy, by).await?;
-    let with = |record: &mut Certificate| {
+    mark_attached(services, policy, actor).await?;
+    let add_policy = |record: &mut Certificate| {
         record.inline_policies.remove(policy);
         add_name(services, record, policy);
     };
-    let changed = change(services, id, with).await?;
-    match mark_attached(services, policy, by).await {
-        Err(gone @ catalog::Refused::Rejected(ChangeError::NotFound(..))) => {
-            let (before, _) = &changed;
+    let update = change(services, id, add_policy).await?;
+
+    match mark_attached(services, policy, actor).await {
+        Err(error @ catalog::Refused::Rejected(ChangeError::NotFound(..))) => {
+            let (before, _) = &update;
             if before.policies.is_empty() {
                 detach(services, id, policy).await?;
             } else {
-                detach_without_default(services, before, policy, by).await?;
+                detach_without_default(services, before, policy, actor).await?;
             }
-            Err(gone.into())
+            Err(error.into())
         },
-        marked => Ok(marked.map(|()| changed)?),
+        result => Ok(result.map(|()| update)?),
     }
 }
 
@@ -70,23 +71,24 @@ pub async fn detach_without_default(
     services: &Services,
     certificate: &Certificate,
     policy: &Name,
-    by: &str,
+    actor: &str,
 ) -> Result<PolicyUpdate, Refused> {
     let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
     // Nodes read the record of a certificate that names its device only while some policy is marked as attached.
     let names_device =
         certificate.common_name.is_empty() || DeviceId::parse(&certificate.common_name).is_ok();
     if names_device && certificate.policies.contains(policy) {
-        ensure_placeholder(services, by).await?;
+        ensure_placeholder(services, actor).await?;
     }
+
     change(services, certificate.id, |record| {
         let was_attached = record.policies.contains(policy);
-        record.policies.retain(|one| one != policy);
+        record.policies.retain(|name| name != policy);
         if was_attached
             && record
                 .policies
                 .iter()
-                .all(|one| is_deny_only(services, record, one))
+                .all(|name| is_deny_only(services, record, name))
         {
             record.policies.push(placeholder.clone());
         }
@@ -107,7 +109,7 @@ pub(super) fn add_name(services: &Services, record: &mut Certificate, policy: &N
     if !is_deny_only(services, record, policy) {
         record
             .policies
-            .retain(|one| one.as_str() != NO_PERMISSIONS_POLICY);
+            .retain(|name| name.as_str() != NO_PERMISSIONS_POLICY);
     }
     if !record.policies.contains(policy) {
         record.policies.push(policy.clone());
@@ -126,15 +128,15 @@ fn is_deny_only(services: &Services, certificate: &Certificate, policy: &Name) -
 }
 
 /// Stores the placeholder policy and marks it as attached.
-pub async fn ensure_placeholder(services: &Services, by: &str) -> Result<(), catalog::Refused> {
+pub async fn ensure_placeholder(services: &Services, actor: &str) -> Result<(), catalog::Refused> {
     let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
     let document = r#"{"Version":"2012-10-17","Statement":[]}"#.to_owned();
     let create = (Verb::Create(document), Conditions::default());
-    match revise(services, &placeholder, create, by).await {
+    match revise(services, &placeholder, create, actor).await {
         Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => {
-            mark_attached(services, &placeholder, by).await
+            mark_attached(services, &placeholder, actor).await
         },
-        Err(refused) => Err(refused),
+        Err(error) => Err(error),
     }
 }
 
@@ -145,7 +147,7 @@ pub async fn detach(
     policy: &Name,
 ) -> Result<PolicyUpdate, Refused> {
     change(services, id, |record| {
-        record.policies.retain(|one| one != policy);
+        record.policies.retain(|name| name != policy);
     })
     .await
 }
@@ -153,27 +155,29 @@ pub async fn detach(
 pub(super) async fn change(
     services: &Services,
     id: CertificateId,
-    how: impl Fn(&mut Certificate),
+    modify: impl Fn(&mut Certificate),
 ) -> Result<PolicyUpdate, Refused> {
     let certificates = &services.certificates;
     let mut attempts = 0;
     loop {
-        let Some(known) = certificates.get(id).await? else {
-            let why = format!("the certificate {id} is unknown");
-            return Err(Refused::NotFound(why));
+        let Some(current) = certificates.get(id).await? else {
+            let reason = format!("the certificate {id} is unknown");
+            return Err(Refused::NotFound(reason));
         };
-        let mut wanted = known.clone();
-        how(&mut wanted);
-        if wanted == known {
-            return Ok((known, wanted));
+
+        let mut updated = current.clone();
+        modify(&mut updated);
+        if updated == current {
+            return Ok((current, updated));
         }
+
         attempts += 1;
-        let policies = wanted.policies.clone();
-        match certificates.govern(wanted, policies).await {
+        let policies = updated.policies.clone();
+        match certificates.govern(updated, policies).await {
             Err(Refused::Certificate(CertificateError::Conflict(
                 CertificateConflict::Revision { .. },
             ))) if attempts < ATTEMPTS => {},
-            kept => return Ok((known, kept?)),
+            result => return Ok((current, result?)),
         }
     }
 }
@@ -182,17 +186,17 @@ pub(super) async fn change(
 pub(crate) async fn mark_attached(
     services: &Services,
     policy: &Name,
-    by: &str,
+    actor: &str,
 ) -> Result<(), catalog::Refused> {
     let verb = Verb::Revise(PolicyOperation::Attach);
-    match revise(services, policy, (verb, Conditions::default()), by).await {
+    match revise(services, policy, (verb, Conditions::default()), actor).await {
         // The default device policy applies even if it is not in the catalog.
         Err(catalog::Refused::Rejected(ChangeError::NotFound(..)))
             if policy.as_str() == DEFAULT_DEVICE_POLICY =>
         {
             Ok(())
         },
-        marked => marked.map(drop),
+        result => result.map(drop),
     }
 }
 
@@ -201,25 +205,25 @@ pub async fn revise(
     services: &Services,
     policy: &Name,
     (verb, conditions): (Verb, Conditions),
-    by: &str,
+    actor: &str,
 ) -> Result<u64, catalog::Refused> {
     let change = Change {
         kind: Kind::Policy,
         name: policy.clone(),
         verb,
         conditions,
-        by: by.to_owned(),
+        by: actor.to_owned(),
     };
-    let changed = services.catalog.change(change).await;
-    changed.map(umbel_core::catalog::Outcome::revision)
+    let result = services.catalog.change(change).await;
+    result.map(umbel_core::catalog::Outcome::revision)
 }
 
 /// Returns a policy's revision and version metadata from the local catalog.
 pub fn versions(services: &Services, policy: &Name) -> Option<(u64, Versions)> {
-    let found = services
+    let resource = services
         .catalog
         .read(|catalog| catalog.get(Kind::Policy, policy).cloned());
-    found.map(|found| (found.revision, Versions::from_resource(&found)))
+    resource.map(|resource| (resource.revision, Versions::from_resource(&resource)))
 }
 
 /// Deletes a policy. If it is still attached, returns one of its certificates instead.
@@ -227,24 +231,26 @@ pub async fn delete(
     services: &Services,
     policy: &Name,
     conditions: Conditions,
-    by: &str,
+    actor: &str,
 ) -> Result<Option<CertificateId>, Refused> {
     let is_conditional = conditions != Conditions::default();
     let mut attempts = 0;
     loop {
-        let unchanged = match prepare_deletion(services, policy, conditions.clone(), by).await? {
-            Ok(unchanged) => unchanged,
-            Err(holder) => return Ok(Some(holder)),
-        };
+        let if_unchanged =
+            match prepare_deletion(services, policy, conditions.clone(), actor).await? {
+                Ok(if_unchanged) => if_unchanged,
+                Err(holder) => return Ok(Some(holder)),
+            };
+
         attempts += 1;
-        match revise(services, policy, (Verb::Delete, unchanged), by).await {
+        match revise(services, policy, (Verb::Delete, if_unchanged), actor).await {
             // The policy was just marked, or the local catalog lags.
             Err(catalog::Refused::Rejected(ChangeError::Condition { current: Some(_) }))
                 if !is_conditional && attempts < ATTEMPTS =>
             {
                 sleep(RETRY_DELAY).await;
             },
-            gone => return Ok(gone.map(|_revision| None)?),
+            result => return Ok(result.map(|_revision| None)?),
         }
     }
 }
@@ -254,34 +260,37 @@ async fn prepare_deletion(
     services: &Services,
     policy: &Name,
     conditions: Conditions,
-    by: &str,
+    actor: &str,
 ) -> Result<Result<Conditions, CertificateId>, Refused> {
-    let unchanged = |revision| Conditions {
+    let if_unchanged = |revision| Conditions {
         matches: Some(RevisionMatch::OneOf(vec![revision])),
         differs: None,
     };
-    let Some((revision, known)) = versions(services, policy) else {
+
+    let Some((revision, policy_versions)) = versions(services, policy) else {
         return Ok(Ok(conditions));
     };
-    if !known.is_attached {
+    if !policy_versions.is_attached {
         let is_conditional = conditions != Conditions::default();
         return Ok(Ok(if is_conditional {
             conditions
         } else {
-            unchanged(revision)
+            if_unchanged(revision)
         }));
     }
+
     // Check first, because the common rejection needs no catalog write.
     if let Some(holder) = find_holder(services, policy).await? {
         return Ok(Err(holder));
     }
+
     let close = (Verb::Revise(PolicyOperation::Close), conditions);
-    let revision = revise(services, policy, close, by).await?;
+    let revision = revise(services, policy, close, actor).await?;
     if let Some(holder) = find_holder(services, policy).await? {
-        mark_attached(services, policy, by).await?;
+        mark_attached(services, policy, actor).await?;
         return Ok(Err(holder));
     }
-    Ok(Ok(unchanged(revision)))
+    Ok(Ok(if_unchanged(revision)))
 }
 
 /// For each policy, the preconditions for deleting it, or a certificate that still has it.
@@ -291,35 +300,36 @@ pub(crate) type PreparedDeletions = BTreeMap<Name, Result<Conditions, Certificat
 pub(crate) async fn prepare_deletions(
     services: &Services,
     mut names: Vec<Name>,
-    by: &str,
+    actor: &str,
 ) -> Result<PreparedDeletions, Refused> {
     names.retain(|name| {
         name.as_str() != NO_PERMISSIONS_POLICY
-            && versions(services, name).is_some_and(|(_, known)| known.is_attached)
+            && versions(services, name).is_some_and(|(_, policy)| policy.is_attached)
     });
     let mut prepared = find_holders(services, &names).await?;
     names.retain(|name| !prepared.contains_key(name));
 
     for name in &names {
         let close = (Verb::Revise(PolicyOperation::Close), Conditions::default());
-        let revision = revise(services, name, close, by).await?;
-        let unchanged = Conditions {
+        let revision = revise(services, name, close, actor).await?;
+        let if_unchanged = Conditions {
             matches: Some(RevisionMatch::OneOf(vec![revision])),
             differs: None,
         };
-        prepared.insert(name.clone(), Ok(unchanged));
+        prepared.insert(name.clone(), Ok(if_unchanged));
     }
+
     for (name, holder) in find_holders(services, &names).await? {
-        mark_attached(services, &name, by).await?;
+        mark_attached(services, &name, actor).await?;
         prepared.insert(name, holder);
     }
     Ok(prepared)
 }
 
 async fn find_holders(services: &Services, names: &[Name]) -> Result<PreparedDeletions, Refused> {
-    let mut held = PreparedDeletions::new();
+    let mut holders = PreparedDeletions::new();
     let mut after = None;
-    while held.len() < names.len() {
+    while holders.len() < names.len() {
         let page = services.certificates.list(
             &Scope::UNRESTRICTED,
             Filter::default(),
@@ -329,18 +339,19 @@ async fn find_holders(services: &Services, names: &[Name]) -> Result<PreparedDel
         let page = page.await?;
         for certificate in &page.certificates {
             let policies = certificate.catalog_policies().into_iter();
-            held.extend(
+            holders.extend(
                 policies
                     .filter(|name| names.contains(name))
                     .map(|name| (name, Err(certificate.id))),
             );
         }
+
         after = page.next;
         if after.is_none() {
             break;
         }
     }
-    Ok(held)
+    Ok(holders)
 }
 
 /// Scans all certificates for one that has the policy. A certificate with a deleted or inline policy counts as a holder of the
@@ -355,7 +366,7 @@ pub async fn find_holder(
         ..Filter::default()
     };
     let page_size = if is_placeholder { SCAN_PAGE_SIZE } else { 1 };
-    let is_held = |name: &Name| {
+    let needs_policy = |name: &Name| {
         name == policy
             || name.as_str() != DEFAULT_DEVICE_POLICY
                 && services
@@ -370,16 +381,17 @@ pub async fn find_holder(
                 .certificates
                 .list(&Scope::UNRESTRICTED, filter.clone(), after, page_size);
         let page = page.await?;
-        let found = page
+        let holder = page
             .certificates
             .iter()
-            .find(|one| {
-                is_placeholder && !one.inline_policies.is_empty()
-                    || one.catalog_policies().iter().any(is_held)
+            .find(|certificate| {
+                is_placeholder && !certificate.inline_policies.is_empty()
+                    || certificate.catalog_policies().iter().any(needs_policy)
             })
-            .map(|one| one.id);
-        if found.is_some() || page.next.is_none() {
-            return Ok(found);
+            .map(|certificate| certificate.id);
+
+        if holder.is_some() || page.next.is_none() {
+            return Ok(holder);
         }
         after = page.next;
     }
@@ -393,10 +405,10 @@ pub async fn ensure_template_policies(
     inline: &mut InlinePolicies,
     template: &str,
 ) -> Result<Vec<Name>, catalog::Refused> {
-    let by = &format!("{TEMPLATE_AUTHOR_PREFIX}{template}");
+    let actor = &format!("{TEMPLATE_AUTHOR_PREFIX}{template}");
     let mut names = Vec::new();
-    for one in &resolved.policies {
-        names.push(match one {
+    for policy in &resolved.policies {
+        names.push(match policy {
             TemplatePolicy::Named(name) => name.clone(),
             TemplatePolicy::Document(document) => {
                 Box::pin(store_document(
@@ -404,7 +416,7 @@ pub async fn ensure_template_policies(
                     document,
                     resolved.has_computed_document,
                     inline,
-                    by,
+                    actor,
                 ))
                 .await?
             },
@@ -412,20 +424,21 @@ pub async fn ensure_template_policies(
     }
     names.sort_unstable();
     names.dedup();
+
     for name in &names {
         let is_ready =
             || versions(services, name).is_some_and(|(_, versions)| versions.is_attachable());
         // The default device policy applies even if it is not in the catalog.
         if name.as_str() != DEFAULT_DEVICE_POLICY && !inline.contains_key(name) && !is_ready() {
-            mark_attached(services, name, by).await?;
+            mark_attached(services, name, actor).await?;
         }
     }
     Ok(names)
 }
 
 /// Returns the names of a template's policies without creating them.
-pub fn names(rights: &[TemplatePolicy]) -> Vec<Name> {
-    let names = rights.iter().filter_map(|one| match one {
+pub fn names(policies: &[TemplatePolicy]) -> Vec<Name> {
+    let names = policies.iter().filter_map(|policy| match policy {
         TemplatePolicy::Named(name) => Some(name.clone()),
         TemplatePolicy::Document(document) => Name::parse(&hash(document)).ok(),
     });
@@ -444,7 +457,7 @@ async fn store_document(
     document: &str,
     is_computed: bool,
     inline: &mut InlinePolicies,
-    by: &str,
+    actor: &str,
 ) -> Result<Name, catalog::Refused> {
     let name = Name::parse(&hash(document));
     let name = name.map_err(|error| catalog::Refused::Internal(error.to_string()))?;
@@ -454,12 +467,12 @@ async fn store_document(
 
     let may_be_inline = inline_policies::accepts(services, inline, &name, document);
     if !(is_computed && may_be_inline) {
-        match create_generated(services, &name, document, by).await {
+        match create_generated(services, &name, document, actor).await {
             Err(catalog::Refused::Rejected(ChangeError::Full { .. })) if may_be_inline => {},
-            created => return created.map(|()| name),
+            result => return result.map(|()| name),
         }
     }
-    inline_policies::prepare(services, document, by).await?;
+    inline_policies::prepare(services, document, actor).await?;
     inline.insert(name.clone(), document.into());
     Ok(name)
 }
@@ -468,22 +481,27 @@ async fn create_generated(
     services: &Services,
     name: &Name,
     document: &str,
-    by: &str,
+    actor: &str,
 ) -> Result<(), catalog::Refused> {
-    let written = services.catalog.read(|catalog| {
-        let all = catalog.list(Kind::Policy, None);
-        all.filter(|(_, policy)| policy.changed_by.starts_with(TEMPLATE_AUTHOR_PREFIX))
+    let count = services.catalog.read(|catalog| {
+        let policies = catalog.list(Kind::Policy, None);
+        policies
+            .filter(|(_, policy)| policy.changed_by.starts_with(TEMPLATE_AUTHOR_PREFIX))
             .count()
     });
-    if written >= GENERATED_POLICIES_MAX {
-        let what = "policies that templates wrote for devices".into();
-        return Err(ChangeError::Full { what, max: written }.into());
+    if count >= GENERATED_POLICIES_MAX {
+        let subject = "policies that templates wrote for devices".into();
+        return Err(ChangeError::Full {
+            what: subject,
+            max: count,
+        }
+        .into());
     }
 
     let create = (Verb::Create(document.to_owned()), Conditions::default());
-    match revise(services, name, create, by).await {
+    match revise(services, name, create, actor).await {
         // Another device created it first.
         Ok(_) | Err(catalog::Refused::Rejected(ChangeError::Exists(..))) => Ok(()),
-        Err(refused) => Err(refused),
+        Err(error) => Err(error),
     }
 }

@@ -30,8 +30,8 @@ impl ClusterService {
     /// Applies the attachment and reauthorizes the certificate's local connections.
     pub(crate) async fn apply_attachment(&self, attachment: Attachment) {
         let access = &self.0.access;
-        let until = Instant::now() + POLICY_SYNC_TIMEOUT;
-        while !access.has_policies(&attachment.policies) && Instant::now() < until {
+        let deadline = Instant::now() + POLICY_SYNC_TIMEOUT;
+        while !access.has_policies(&attachment.policies) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
         let id = attachment.id.to_string();
@@ -42,18 +42,19 @@ impl ClusterService {
     /// Notifies all nodes, including this one. On return, the reachable nodes have reauthorized.
     pub(crate) async fn broadcast_attachment(&self, attachment: Attachment) {
         let remote = self.send_attachment(self.peer_ids(), &attachment);
-        let (left, ()) = tokio::join!(remote, self.apply_attachment(attachment.clone()));
-        if left.is_empty() {
+        let (missing, ()) = tokio::join!(remote, self.apply_attachment(attachment.clone()));
+        if missing.is_empty() {
             return;
         }
-        let Ok(turn) = RETRY_PERMITS.try_acquire() else {
-            tracing::warn!(nodes = ?left, "cannot notify these nodes of a certificate's policy change yet");
+
+        let Ok(permit) = RETRY_PERMITS.try_acquire() else {
+            tracing::warn!(nodes = ?missing, "cannot notify these nodes of a certificate's policy change yet");
             return;
         };
         let this = self.clone();
         drop(tokio::spawn(async move {
-            this.retry_broadcast(left, &attachment).await;
-            drop(turn);
+            this.retry_broadcast(missing, &attachment).await;
+            drop(permit);
         }));
     }
 
@@ -72,13 +73,13 @@ impl ClusterService {
             .missing
     }
 
-    async fn retry_broadcast(&self, mut left: Vec<NodeId>, attachment: &Attachment) {
+    async fn retry_broadcast(&self, mut missing: Vec<NodeId>, attachment: &Attachment) {
         for _ in 0..ATTEMPTS {
             sleep(RETRY_INTERVAL).await;
             let members = self.peer_ids();
-            left.retain(|node| members.contains(node));
-            left = self.send_attachment(left, attachment).await;
-            if left.is_empty() {
+            missing.retain(|node| members.contains(node));
+            missing = self.send_attachment(missing, attachment).await;
+            if missing.is_empty() {
                 return;
             }
         }

@@ -64,22 +64,23 @@ impl CertificateService {
     ) -> BoxFuture<'_, Result<Certificate, Refused>> {
         Box::pin(async move {
             let status = certificate.status;
-            let known = self.router.certificate(&certificate.id).await?;
+            let existing = self.router.certificate(&certificate.id).await?;
+
             // Keep the existing status and policies. Only the certificate's details may be new.
-            let wanted = match known {
+            let merged = match existing {
                 // The common name of such a certificate must not become its device.
-                Some(known)
-                    if known.is_trusted_without_ca() && !certificate.is_trusted_without_ca() =>
+                Some(existing)
+                    if existing.is_trusted_without_ca() && !certificate.is_trusted_without_ca() =>
                 {
-                    known
+                    existing
                 },
-                Some(known) => Certificate {
-                    status: known.status,
-                    policies: known.policies,
-                    inline_policies: known.inline_policies,
-                    client_ids: known.client_ids,
-                    other_devices: known.other_devices,
-                    device: certificate.device.or(known.device),
+                Some(existing) => Certificate {
+                    status: existing.status,
+                    policies: existing.policies,
+                    inline_policies: existing.inline_policies,
+                    client_ids: existing.client_ids,
+                    other_devices: existing.other_devices,
+                    device: certificate.device.or(existing.device),
                     ..certificate
                 },
                 // The record was deleted, but the revocation remains.
@@ -100,7 +101,8 @@ impl CertificateService {
                 },
                 None => certificate,
             };
-            self.store_status(wanted, status).await
+
+            self.store_status(merged, status).await
         })
     }
 
@@ -237,6 +239,7 @@ impl CertificateService {
                 "a certificate with several things needs release 0.4 on every node".to_owned(),
             ));
         }
+
         let mut devices = devices.into_iter();
         certificate.device = devices.next();
         certificate.other_devices = devices.collect();
@@ -245,14 +248,17 @@ impl CertificateService {
 
     /// Stores a record, if it is unchanged since it was read.
     pub(crate) async fn replace(&self, certificate: Certificate) -> Result<Certificate, Refused> {
-        let seen = CertificatePrecondition::Revision(certificate.revision);
-        let kept = self.router.put_certificate(certificate, seen).await?;
+        let precondition = CertificatePrecondition::Revision(certificate.revision);
+        let stored = self
+            .router
+            .put_certificate(certificate, precondition)
+            .await?;
         // The shard owner announces this too, but it can fail right after the commit.
         self.router
             .local()
             .access_changes()
-            .add(AccessChange::Certificate(kept.id));
-        Ok(kept)
+            .add(AccessChange::Certificate(stored.id));
+        Ok(stored)
     }
 
     /// Sets a certificate's policies, if the record is unchanged since it was read. On return, they
@@ -263,13 +269,13 @@ impl CertificateService {
         policies: Vec<Name>,
     ) -> BoxFuture<'_, Result<Certificate, Refused>> {
         Box::pin(async move {
-            let wanted = Certificate {
+            let updated = Certificate {
                 policies,
                 ..certificate
             };
-            let kept = self.replace(wanted).await?;
-            self.cluster.broadcast_attachment((&kept).into()).await;
-            Ok(kept)
+            let stored = self.replace(updated).await?;
+            self.cluster.broadcast_attachment((&stored).into()).await;
+            Ok(stored)
         })
     }
 

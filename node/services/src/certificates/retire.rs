@@ -20,36 +20,45 @@ impl CertificateService {
         new: CertificateId,
         old: CertificateId,
     ) -> Result<(), Refused> {
-        let refused = self.revocations.read(Revocations::certificates);
-        if refused as u64 >= REVOCATIONS_SOFT_LIMIT {
+        let revoked_count = self.revocations.read(Revocations::certificates);
+        if revoked_count as u64 >= REVOCATIONS_SOFT_LIMIT {
             tracing::debug!(certificate = %old, "a renewed certificate stays valid: too many are revoked or inactive");
             return Ok(());
         }
-        let Some(known) = self.router.certificate(&new).await? else {
+
+        let Some(successor) = self.router.certificate(&new).await? else {
             return Ok(());
         };
-        let mut over: Vec<_> = self.router.certificate(&old).await?.into_iter().collect();
-        if let Some(device) = &known.device {
+        let mut superseded: Vec<_> = self.router.certificate(&old).await?.into_iter().collect();
+        if let Some(device) = &successor.device {
             // A device that retried after a lost response was issued several certificates, but
             // holds only one.
-            let mut lost = self.router.certificates_of(device).await?;
-            lost.retain(|one| one.replaces == Some(old) && one.last_used.is_none());
-            over.extend(lost);
+            let mut unused = self.router.certificates_of(device).await?;
+            unused.retain(|certificate| {
+                certificate.replaces == Some(old) && certificate.last_used.is_none()
+            });
+            superseded.extend(unused);
         }
-        over.retain(|one| one.status == Status::Active && one.id != new && !one.has_many_devices());
-        for one in over {
-            tracing::info!(certificate = %one.id, by = %new, "deactivating a certificate that a renewal replaced");
-            self.store_status(one, Status::Inactive).await?;
+        superseded.retain(|certificate| {
+            certificate.status == Status::Active
+                && certificate.id != new
+                && !certificate.has_many_devices()
+        });
+
+        for certificate in superseded {
+            tracing::info!(certificate = %certificate.id, by = %new, "deactivating a certificate that a renewal replaced");
+            self.store_status(certificate, Status::Inactive).await?;
         }
-        let expect = CertificatePrecondition::Revision(known.revision);
-        let done = Certificate {
+
+        let precondition = CertificatePrecondition::Revision(successor.revision);
+        let updated = Certificate {
             replaces: None,
-            ..known
+            ..successor
         };
-        match self.router.put_certificate(done, expect).await {
+        match self.router.put_certificate(updated, precondition).await {
             // A conflict means that the record was changed concurrently.
             Ok(_) | Err(CertificateError::Conflict(_)) => Ok(()),
-            Err(why) => Err(why.into()),
+            Err(error) => Err(error.into()),
         }
     }
 }

@@ -58,6 +58,7 @@ pub fn follow(
         reauthorize,
         cursor: 0,
     };
+
     Task::new("revocation_enforcement")
         .on(revocations.watch())
         .spawn(enforcer, |enforcer| Box::pin(enforcer.run()))
@@ -97,7 +98,7 @@ impl Enforcer {
     }
 
     async fn run(&mut self) -> TaskResult {
-        let row = *self.revocations.watch().borrow();
+        let revision = *self.revocations.watch().borrow();
         let (certificates, updates) = self.revocations.read(|revoked| {
             (
                 revoked.certificates(),
@@ -106,23 +107,26 @@ impl Enforcer {
         });
         #[expect(clippy::cast_precision_loss, reason = "a count below a million")]
         gauge!(REVOKED_CERTIFICATES).set(certificates as f64);
+
         self.access.count_change();
-        let ended = if let Some(updates) = updates {
-            let mut ended = 0;
+        let disconnected = if let Some(updates) = updates {
+            let mut disconnected = 0;
             for update in &updates {
-                ended += self.enforce(update).await;
+                disconnected += self.enforce(update).await;
             }
-            Ok(ended)
+            Ok(disconnected)
         } else {
             (self.reauthorize)();
-            let (access, broker) = (Arc::clone(&self.access), Arc::clone(&self.broker));
+            let access = Arc::clone(&self.access);
+            let broker = Arc::clone(&self.broker);
             spawn_blocking(move || {
                 broker.disconnect_revoked(&|principal| access.has_revoked(principal))
             })
             .await
         };
-        self.adopted.send_replace(row);
-        counter!(REVOKED_CONNECTIONS).increment(ended? as u64);
+
+        self.adopted.send_replace(revision);
+        counter!(REVOKED_CONNECTIONS).increment(disconnected? as u64);
         Ok(Next::Scheduled)
     }
 }

@@ -17,51 +17,59 @@ impl Signers {
     /// Returns the sites to which a verified chain is restricted, or an error if it is valid at
     /// none.
     pub(crate) fn required_sites(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Name>, String> {
-        let all = self.catalog_cas();
-        let mut signers: Vec<&CatalogCa> = all
+        let cas = self.catalog_cas();
+        let mut signers: Vec<&CatalogCa> = cas
             .iter()
-            .filter(|one| one.restricts_to_site(chain))
+            .filter(|candidate| candidate.restricts_to_site(chain))
             .collect();
+
         // Check the whole chain, not only the leaf: a trust anchor can create sub-CAs regardless of
         // the constraints in its own certificate.
-        for signed in chain.iter().filter(|one| is_signed_by_site(one)) {
-            let signer = all.iter().find(|one| has_signed(&one.certificate, signed));
+        for certificate in chain
+            .iter()
+            .filter(|candidate| is_signed_by_site(candidate))
+        {
+            let signer = cas
+                .iter()
+                .find(|candidate| has_signed(&candidate.certificate, certificate));
             signers.push(signer.ok_or("the certificate was signed by a site that is not linked")?);
         }
-        let confined = signers.into_iter().filter(|one| one.authority.only_site);
-        Ok(confined
-            .filter_map(|one| one.authority.site.clone())
+
+        let site_cas = signers
+            .into_iter()
+            .filter(|candidate| candidate.authority.only_site);
+        Ok(site_cas
+            .filter_map(|candidate| candidate.authority.site.clone())
             .collect())
     }
 
     /// Signs a site's CSR with the newest eligible CA. Returns `None` if there is none.
-    pub(crate) fn sign_site(
-        &self,
-        site: &str,
-        request: &SigningRequest,
-    ) -> Option<SignedCertificate> {
-        let (all, now) = (self.catalog_cas(), self.now());
-        let is_able = |one: &&CatalogCa| {
-            one.authority.signs_for_all()
-                && one.can_sign(now, &|certificate| self.trusted.contains(certificate))
+    pub(crate) fn sign_site(&self, site: &str, csr: &SigningRequest) -> Option<SignedCertificate> {
+        let cas = self.catalog_cas();
+        let now = self.now();
+        let is_eligible = |ca: &&CatalogCa| {
+            ca.authority.signs_for_all()
+                && ca.can_sign(now, &|certificate| self.trusted.contains(certificate))
         };
-        let mut able: Vec<_> = all.iter().filter(is_able).collect();
-        able.sort_by_key(|one| Reverse(one.period.not_before));
-        let mut signers = able.into_iter().filter_map(|one| self.signer(one).ok());
-        signers.find_map(|signer| signer.sign_site(site, request, now).ok())
+        let mut eligible: Vec<_> = cas.iter().filter(is_eligible).collect();
+        eligible.sort_by_key(|ca| Reverse(ca.period.not_before));
+
+        let mut signers = eligible.into_iter().filter_map(|ca| self.signer(ca).ok());
+        signers.find_map(|signer| signer.sign_site(site, csr, now).ok())
     }
 
     /// Returns the CAs that devices should trust. Excludes the CAs of linked sites, which could
     /// otherwise impersonate this cluster.
     pub(super) fn device_trust_bundle(&self) -> Vec<CertificateDer<'static>> {
-        let (all, mut trusted) = (self.catalog_cas(), self.trusted.device_cas());
-        for of_site in all.iter().filter(|one| {
-            one.authority.only_site
+        let cas = self.catalog_cas();
+        let mut trusted = self.trusted.device_cas();
+        for site_ca in cas.iter().filter(|ca| {
+            ca.authority.only_site
                 && [LINK_CA_PREFIX, RETIRED_CA_PREFIX]
                     .iter()
-                    .any(|prefix| one.name.as_str().starts_with(prefix))
+                    .any(|prefix| ca.name.as_str().starts_with(prefix))
         }) {
-            trusted.retain(|one| *one != of_site.certificate);
+            trusted.retain(|ca| *ca != site_ca.certificate);
         }
         trusted
     }
@@ -74,7 +82,10 @@ impl Signers {
 
 impl CatalogCa {
     fn restricts_to_site(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let period = self.confined.as_deref().map(|itself| itself.period(chain));
+        let period = self
+            .confined
+            .as_deref()
+            .map(|issuers| issuers.period(chain));
         matches!(period, Some(Ok(Some(_))))
     }
 }

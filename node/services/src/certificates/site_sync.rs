@@ -23,34 +23,34 @@ impl CertificateService {
     /// Syncs a device's ban to its site, if that is linked.
     pub(super) async fn sync_ban(&self, device: &DeviceId) -> Result<(), Refused> {
         let ban: Ban = self.revocations.read(|revoked| revoked.ban(device));
-        let (item, members) = (
-            SyncItem::Ban(device.clone()),
-            content::encode_value(&ban, None),
-        );
-        Ok(self.router.sites()?.observe(device, item, members).await?)
+        let item = SyncItem::Ban(device.clone());
+        let fields = content::encode_value(&ban, None);
+        Ok(self.router.sites()?.observe(device, item, fields).await?)
     }
 
     /// Lifts a device's ban, here and at its site.
     pub(super) async fn readmit(&self, device: DeviceId) -> Result<(), Refused> {
-        let order = RevocationUpdate::AdmitDevice {
+        let update = RevocationUpdate::AdmitDevice {
             device: device.clone(),
             until: Timestamp::default(),
         };
-        self.update_revocation_list(&[order]).await?;
+        self.update_revocation_list(&[update]).await?;
         self.sync_ban(&device).await
     }
 
     /// Syncs a device's certificates to its new site.
     pub(crate) async fn sync_device_certificates(&self, device: &DeviceId) -> Result<(), Refused> {
-        let (sites, now) = (self.router.sites()?, self.clock.wall());
-        for one in self.router.certificates_of(device).await? {
-            if one.not_after > now {
-                let item = SyncItem::Certificate(Some(device.clone()), one.id);
+        let sites = self.router.sites()?;
+        let now = self.clock.wall();
+        for certificate in self.router.certificates_of(device).await? {
+            if certificate.not_after > now {
+                let item = SyncItem::Certificate(Some(device.clone()), certificate.id);
                 sites
-                    .observe(device, item, content::encode_certificate(&one))
+                    .observe(device, item, content::encode_certificate(&certificate))
                     .await?;
             }
         }
+
         if self
             .revocations
             .read(|revoked| revoked.ban(device).is_some())
@@ -62,18 +62,24 @@ impl CertificateService {
 
     /// Syncs all revoked or inactive certificates without a device to a site.
     pub(crate) async fn sync_unassigned_revocations(&self, site: &str) -> Result<(), Refused> {
-        let (sites, mut after) = (self.router.sites()?, None);
+        let sites = self.router.sites()?;
+        let mut after = None;
         let filter = Filter {
             statuses: vec![Status::Revoked, Status::Inactive],
             ..Filter::default()
         };
+
         loop {
             let page = self
                 .router
                 .certificates(filter.clone(), after, PAGE_SIZE)
                 .await?;
-            for one in page.certificates.iter().filter(|one| one.device.is_none()) {
-                sites.observe_unassigned(site, one).await?;
+            for certificate in page
+                .certificates
+                .iter()
+                .filter(|certificate| certificate.device.is_none())
+            {
+                sites.observe_unassigned(site, certificate).await?;
             }
             after = page.next;
             if after.is_none() {
@@ -86,13 +92,13 @@ impl CertificateService {
     pub(crate) async fn mirror_ban(
         &self,
         device: DeviceId,
-        members: &Content,
+        fields: &Content,
     ) -> Result<(), Refused> {
-        let order = match content::decode_value::<Ban>(members) {
+        let update = match content::decode_value::<Ban>(fields) {
             None => return Ok(()),
-            Some(Some((made_before, until))) => RevocationUpdate::RefuseDevice {
+            Some(Some((issued_before, until))) => RevocationUpdate::RefuseDevice {
                 device,
-                made_before,
+                made_before: issued_before,
                 until,
             },
             Some(None) => RevocationUpdate::AdmitDevice {
@@ -100,47 +106,51 @@ impl CertificateService {
                 until: Timestamp::default(),
             },
         };
-        self.update_revocation_list(&[order]).await
+        self.update_revocation_list(&[update]).await
     }
 
     /// Applies a certificate received over the link. The cloud ignores certificates that do not
     /// belong to the site.
     pub(crate) async fn mirror_certificate(
         &self,
-        party: &LinkedSite,
+        link: &LinkedSite,
         (device, id): (Option<DeviceId>, CertificateId),
-        members: &Content,
+        fields: &Content,
     ) -> Result<(), Refused> {
-        let Some((status, pem)) = content::decode_certificate(members) else {
+        let Some((status, pem)) = content::decode_certificate(fields) else {
             return Ok(());
         };
-        let read = pem
+
+        let parsed = pem
             .and_then(|pem| self.parse_pem(&pem).ok())
-            .filter(|read| read.id == id);
-        let known = self.router.certificate(&id).await?;
-        if let (SyncSide::Cloud, Some(one)) = (party.end, known.as_ref().or(read.as_ref()))
+            .filter(|parsed| parsed.id == id);
+        let existing = self.router.certificate(&id).await?;
+        if let (SyncSide::Cloud, Some(certificate)) =
+            (link.end, existing.as_ref().or(parsed.as_ref()))
             && !self
-                .site_may_update(&party.site, device.as_ref(), one, known.is_some())
+                .site_may_update(&link.site, device.as_ref(), certificate, existing.is_some())
                 .await?
         {
             return Ok(());
         }
-        let wanted = match (known, read) {
-            (Some(known), _) => known,
+
+        let record = match (existing, parsed) {
+            (Some(existing), _) => existing,
             // The record was deleted, but the revocation remains.
             (None, _) if self.revocations.read(|revoked| revoked.contains(&id)) => return Ok(()),
-            (None, read) => Certificate {
+            (None, parsed) => Certificate {
                 status,
                 origin: LINK_ORIGIN.to_owned(),
-                ..read.unwrap_or_else(|| Certificate::from_id(id, status))
+                ..parsed.unwrap_or_else(|| Certificate::from_id(id, status))
             },
         };
-        if wanted.not_after > self.clock.wall() && wanted.status.may_become(status) {
+
+        if record.not_after > self.clock.wall() && record.status.may_become(status) {
             // A record with several devices keeps all of them.
             let device = device
-                .filter(|_| wanted.other_devices.is_empty())
-                .or(wanted.device);
-            self.store_status(Certificate { device, ..wanted }, status)
+                .filter(|_| record.other_devices.is_empty())
+                .or(record.device);
+            self.store_status(Certificate { device, ..record }, status)
                 .await?;
         }
         Ok(())
@@ -161,11 +171,13 @@ impl CertificateService {
         {
             return Ok(false);
         }
+
         let view = match &certificate.device {
-            Some(named) if Some(named) == device => return Ok(true),
-            Some(named) => self.router.device(named).await?,
+            Some(owner) if Some(owner) == device => return Ok(true),
+            Some(owner) => self.router.device(owner).await?,
             None => None,
         };
+
         // A manufacturer's certificate names no known device. One that is registered here without a
         // device may be shared by many.
         Ok(view.map_or(!is_on_record, |view| {

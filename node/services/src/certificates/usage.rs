@@ -20,7 +20,8 @@ pub(super) fn spawn_eviction(
     service: &CertificateService,
     access: &Arc<AccessControl>,
 ) -> TaskHandle {
-    let (broker, access) = (Arc::clone(&service.cluster.0.broker), Arc::clone(access));
+    let broker = Arc::clone(&service.cluster.0.broker);
+    let access = Arc::clone(access);
     let task = Task::new("policy_cache_eviction").every(EVICTION_INTERVAL);
     task.spawn((access, broker), |state| {
         let (access, broker) = state.clone();
@@ -42,15 +43,16 @@ pub(super) fn spawn(service: &CertificateService, access: &Arc<AccessControl>) -
 }
 
 async fn record_batch(service: &CertificateService, access: &AccessControl) -> TaskResult {
-    let due = access.uses().take(BATCH_SIZE);
-    if due.is_empty() {
+    let batch = access.uses().take(BATCH_SIZE);
+    if batch.is_empty() {
         return Ok(Next::Scheduled);
     }
-    let recorded = service.router.record_certificate_uses(&due).await;
-    let replaced = recorded.inspect_err(|_| access.uses().requeue(due))?;
+    let result = service.router.record_certificate_uses(&batch).await;
+    let replaced = result.inspect_err(|_| access.uses().requeue(batch))?;
+
     for (new, old) in replaced {
-        if let Err(refused) = service.retire(new, old).await {
-            tracing::debug!(%refused, certificate = %old, "cannot deactivate a renewed certificate yet");
+        if let Err(error) = service.retire(new, old).await {
+            tracing::debug!(refused = %error, certificate = %old, "cannot deactivate a renewed certificate yet");
         }
     }
     Ok(Next::After(Duration::ZERO))

@@ -55,6 +55,7 @@ impl Consumers for LocalConsumers {
             let Consumer::Sink(name) = consumer else {
                 return self.rules.apply_logged(messages, |_| true).await;
             };
+
             // The records of registry events name the API as their client. The log stores no publisher.
             for (_, message) in &mut messages {
                 if message.topic.starts_with("$aws/events/thing") {

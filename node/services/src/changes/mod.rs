@@ -33,7 +33,7 @@ const POLL_BACKOFF: Backoff = Backoff {
 pub fn poll<'a>(
     services: &'a Services,
     mut cursor: Cursor,
-    reader: &'a StreamPrincipal,
+    principal: &'a StreamPrincipal,
     limit: usize,
     wait: Duration,
 ) -> BoxFuture<'a, Result<ChangePage, FeedError>> {
@@ -41,10 +41,11 @@ pub fn poll<'a>(
     Box::pin(async move {
         let log = services.fleet.change_log()?;
         loop {
-            let page = log.read(&cursor, &reader.change_scope(), limit).await?;
+            let page = log.read(&cursor, &principal.change_scope(), limit).await?;
             if !page.entries.is_empty() || Instant::now() >= deadline {
                 return Ok(page);
             }
+
             if !page.has_more {
                 let change = wait_for_change(services, &page.cursor);
                 timeout_at(deadline, change).await.unwrap_or_default();
@@ -80,7 +81,7 @@ impl From<FeedError> for ServiceError {
             FeedError::Expired(_) => Kind::CursorExpired,
             FeedError::Foreign => Kind::CursorInvalid,
             FeedError::Off => Kind::Conflict,
-            FeedError::Refused(why) => return why.into(),
+            FeedError::Refused(refused) => return refused.into(),
         };
         Self::new(kind).with_detail(error.to_string())
     }

@@ -19,14 +19,15 @@ pub struct Diagnosis {
 impl ClientService {
     pub(super) async fn gather_diagnosis(
         &self,
-        ask: DiagnosticsRequest,
+        request: DiagnosticsRequest,
     ) -> Result<Diagnosis, Refused> {
-        let mut all = self.cluster.diagnose_on_peers(ask.clone()).await?;
+        let mut diagnosis = self.cluster.diagnose_on_peers(request.clone()).await?;
         let broker = std::sync::Arc::clone(&self.broker);
         // This may scan a million sessions.
-        let own = tokio::task::spawn_blocking(move || broker.diagnose(&ask)).await;
-        all.answers
-            .extend([own.map_err(|_gone| Refused::Stopping)?]);
-        Ok(all)
+        let local = tokio::task::spawn_blocking(move || broker.diagnose(&request)).await;
+        diagnosis
+            .answers
+            .extend([local.map_err(|_error| Refused::Stopping)?]);
+        Ok(diagnosis)
     }
 }

@@ -129,20 +129,20 @@ impl ClientService {
         id: &'a ClientId,
     ) -> BoxFuture<'a, Option<Vec<SubscriptionView>>> {
         async move {
-            let mut found = match self.broker.subscriptions(id) {
-                Some(found) => found,
+            let mut subscriptions = match self.broker.subscriptions(id) {
+                Some(subscriptions) => subscriptions,
                 None => self.cluster.subscriptions_on_peers(id.clone()).await?,
             };
-            found.sort_by(|one, other| one.filter.cmp(&other.filter));
-            Some(found)
+            subscriptions.sort_by(|a, b| a.filter.cmp(&b.filter));
+            Some(subscriptions)
         }
         .boxed()
     }
 
     /// Ends a connection; `false` if there is none.
-    pub fn kick<'a>(&'a self, id: &'a ClientId, how: Kick) -> BoxFuture<'a, bool> {
+    pub fn kick<'a>(&'a self, id: &'a ClientId, kick: Kick) -> BoxFuture<'a, bool> {
         async move {
-            self.broker.kick(id, how) || self.cluster.kick_on_peers(id.clone(), how).await
+            self.broker.kick(id, kick) || self.cluster.kick_on_peers(id.clone(), kick).await
         }
         .boxed()
     }
@@ -186,20 +186,24 @@ impl ClientService {
     }
 
     /// Asks every node about traces or slow consumers.
-    pub fn diagnose(&self, ask: DiagnosticsRequest) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
-        self.gather_diagnosis(ask).boxed()
+    pub fn diagnose(
+        &self,
+        request: DiagnosticsRequest,
+    ) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
+        self.gather_diagnosis(request).boxed()
     }
 
     async fn find_client(&self, id: &ClientId) -> Result<Option<Client>, Refused> {
         let record = self.router.client(id).await?;
-        let elsewhere = self.cluster.client_on_peers(id.clone()).await;
-        let session = peers::merge_views(self.broker.client(id).into_iter().chain(elsewhere));
+        let peer_views = self.cluster.client_on_peers(id.clone()).await;
+        let session = peers::merge_views(self.broker.client(id).into_iter().chain(peer_views));
         Ok(Client::new(id, session.as_ref(), record.as_ref()))
     }
 
     /// A client's record, if it can be read now.
     fn record(&self, id: &ClientId) -> BoxFuture<'static, Option<DeviceView>> {
-        let (router, id) = (self.router.clone(), id.clone());
+        let router = self.router.clone();
+        let id = id.clone();
         async move { router.client(&id).await.unwrap_or_default() }.boxed()
     }
 
@@ -207,11 +211,12 @@ impl ClientService {
     async fn list_clients(&self, after: Option<ClientId>, limit: usize) -> ClientPage {
         let mut views = self.broker.clients(after.as_ref(), limit);
         views.extend(self.cluster.clients_on_peers(after, limit).await);
-        views.sort_by(|one, other| one.client.cmp(&other.client));
+        views.sort_by(|a, b| a.client.cmp(&b.client));
         let mut sessions: Vec<_> = views
-            .chunk_by(|one, other| one.client == other.client)
-            .filter_map(|same| peers::merge_views(same.iter().cloned()))
+            .chunk_by(|a, b| a.client == b.client)
+            .filter_map(|client_views| peers::merge_views(client_views.iter().cloned()))
             .collect();
+
         let has_more = match sessions.get(limit.saturating_sub(1)) {
             Some(last) => sessions.len() > limit || self.has_client_after(&last.client).await,
             None => false,
@@ -221,13 +226,14 @@ impl ClientService {
             .last()
             .filter(|_| has_more)
             .map(|last| last.client.clone());
+
         let missing = self.router.unreachable_shards();
         let mut clients = Vec::with_capacity(sessions.len());
-        let asked: Vec<_> = sessions
+        let lookups: Vec<_> = sessions
             .iter()
             .map(|session| self.record(&session.client))
             .collect();
-        let mut records = stream::iter(asked).buffered(LOOKUP_CONCURRENCY);
+        let mut records = stream::iter(lookups).buffered(LOOKUP_CONCURRENCY);
         for session in &sessions {
             // An unreadable record must not fail the page. List the connection without it.
             let record = records.next().await.flatten();
@@ -236,6 +242,7 @@ impl ClientService {
             }
             clients.extend(Client::new(&session.client, Some(session), record.as_ref()));
         }
+
         ClientPage {
             clients,
             next,

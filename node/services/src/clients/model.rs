@@ -102,18 +102,21 @@ impl Client {
         if live.is_none() && record.is_none_or(|record| record.version_number.is_none()) {
             return None;
         }
+
         let connection = live.and_then(|live| live.connection.as_ref());
-        let past = record.and_then(|record| record.session.as_ref());
+        let stored_session = record.and_then(|record| record.session.as_ref());
         let session = match connection {
             Some(connection) => connection.into(),
-            None => past.map(Session::from).unwrap_or_default(),
+            None => stored_session.map(Session::from).unwrap_or_default(),
         };
         let (disconnected_at, disconnect_reason) = match connection {
             Some(_) => (None, None),
             None => (ended_at(record), last_disconnect_reason(record)),
         };
+
         let kind = record.map(|record| record.kind);
         let kind = kind.or_else(|| connection.and_then(|connection| connection.kind));
+
         Some(Self {
             id: id.as_str().to_owned(),
             kind: match kind {

@@ -17,18 +17,19 @@ use crate::cluster::{ClusterService, rpc::WireRequest};
 
 /// Merges several nodes' views of a client. During a takeover, the newest connection wins.
 pub(super) fn merge_views(views: impl IntoIterator<Item = ClientView>) -> Option<ClientView> {
-    views.into_iter().reduce(|one, other| {
+    views.into_iter().reduce(|a, b| {
         let epoch = |view: &ClientView| view.connection.as_ref().map(|c| c.epoch);
-        let (mut front, back) = if epoch(&other) > epoch(&one) {
-            (other, one)
+        let (mut newer, older) = if epoch(&b) > epoch(&a) {
+            (b, a)
         } else {
-            (one, other)
+            (a, b)
         };
-        front.is_persistent |= back.is_persistent;
-        front.subscriptions = front.subscriptions.max(back.subscriptions);
-        front.inflight = front.inflight.max(back.inflight);
-        front.queued = front.queued.max(back.queued);
-        front
+
+        newer.is_persistent |= older.is_persistent;
+        newer.subscriptions = newer.subscriptions.max(older.subscriptions);
+        newer.inflight = newer.inflight.max(older.inflight);
+        newer.queued = newer.queued.max(older.queued);
+        newer
     })
 }
 
@@ -65,6 +66,7 @@ impl ClusterService {
                 let replies = self.call_peers(GetClient(id), RPC_TIMEOUT).await;
                 return replies.into_values().flatten().collect();
             }
+
             let replies = self.call_peers(GetConnection(id), RPC_TIMEOUT).await;
             let views = replies.into_values().filter_map(|(view, target)| {
                 let mut view = view?;
@@ -89,27 +91,24 @@ impl ClusterService {
     }
 
     /// Disconnects a client on any peer. Returns `false` if it is not connected.
-    pub(super) fn kick_on_peers(&self, id: ClientId, how: Kick) -> BoxFuture<'_, bool> {
-        Box::pin(self.performed_by_any_peer(DisconnectClient {
-            client: id,
-            kick: how,
-        }))
+    pub(super) fn kick_on_peers(&self, id: ClientId, kick: Kick) -> BoxFuture<'_, bool> {
+        Box::pin(self.performed_by_any_peer(DisconnectClient { client: id, kick }))
     }
 
     /// Queries traces or slow consumers. Fails while a peer runs a release without this RPC.
     pub(super) fn diagnose_on_peers(
         &self,
-        ask: diagnostics::DiagnosticsRequest,
+        request: diagnostics::DiagnosticsRequest,
     ) -> BoxFuture<'_, Result<Diagnosis, Refused>> {
         Box::pin(async move {
             if !self.supports::<Diagnose>() {
                 return Err(Refused::Unavailable);
             }
-            let mut all = Diagnosis::default();
-            let replies = self.call_peers(Diagnose(ask), RPC_TIMEOUT).await;
-            all.answers.extend(replies.by_node);
-            all.missing = replies.missing;
-            Ok(all)
+            let mut diagnosis = Diagnosis::default();
+            let replies = self.call_peers(Diagnose(request), RPC_TIMEOUT).await;
+            diagnosis.answers.extend(replies.by_node);
+            diagnosis.missing = replies.missing;
+            Ok(diagnosis)
         })
     }
 

@@ -27,9 +27,9 @@ pub trait ControlPlane: Send + Sync + 'static {
         _lost: BTreeSet<NodeId>,
         _allow_empty: bool,
     ) -> BoxFuture<'_, Result<RepairPlan, OperatorError>> {
-        let why = "this node is standalone, so it has no other replicas: restore a backup";
+        let reason = "this node is standalone, so it has no other replicas: restore a backup";
         Box::pin(std::future::ready(Err(OperatorError::Conflict(
-            why.to_owned(),
+            reason.to_owned(),
         ))))
     }
 }
@@ -59,8 +59,8 @@ impl ControlPlane for MetaControlPlane {
                 .plan_repair(&lost, allow_empty)
                 .await
                 .map_err(|error| {
-                    if let RepairError::Rejected(rejected) = error {
-                        denied(rejected.into())
+                    if let RepairError::Rejected(rejection) = error {
+                        denied(rejection.into())
                     } else {
                         OperatorError::Conflict(error.to_string())
                     }
@@ -70,17 +70,18 @@ impl ControlPlane for MetaControlPlane {
 
     fn command(&self, command: Command) -> BoxFuture<'_, Result<(), OperatorError>> {
         Box::pin(async move {
-            let subject = CommandContext::from_command(&command);
-            let done = self.meta.command(command).await;
-            done.map(|_outcome| ())
-                .map_err(|error| subject.denied(error))
+            let context = CommandContext::from_command(&command);
+            let result = self.meta.command(command).await;
+            result
+                .map(|_outcome| ())
+                .map_err(|error| context.denied(error))
         })
     }
 
     fn create_token(&self, ttl: Duration) -> BoxFuture<'_, Result<Token, OperatorError>> {
         Box::pin(async move {
-            let made = self.meta.create_token(ttl).await;
-            made.map_err(denied).map(|token| Token {
+            let result = self.meta.create_token(ttl).await;
+            result.map_err(denied).map(|token| Token {
                 token: token.to_string(),
                 expires_at: (self.clock.wall() + ttl).into(),
             })
@@ -155,12 +156,12 @@ impl CommandContext {
     reason = "signature required by `map_err`"
 )]
 fn denied(error: MetaError) -> OperatorError {
-    let why = error.to_string();
+    let message = error.to_string();
     match error {
         MetaError::Rejected(
             ClusterCommandError::UnknownNode(_) | ClusterCommandError::UnknownShard(_),
-        ) => OperatorError::NotFound(why),
-        MetaError::Rejected(_) => OperatorError::Conflict(why),
+        ) => OperatorError::NotFound(message),
+        MetaError::Rejected(_) => OperatorError::Conflict(message),
         MetaError::NoQuorum => OperatorError::NoQuorum(
             "the cluster has no quorum: start the nodes that `umbel ctl node list` shows as down. If they are lost, restore a backup or run `umbel cluster recover`".to_owned(),
         ),
@@ -168,8 +169,8 @@ fn denied(error: MetaError) -> OperatorError {
             "the request timed out and may have been applied; check before you retry".to_owned(),
         ),
         MetaError::Failed(_) => {
-            tracing::warn!(%why, "cannot commit a cluster change");
-            OperatorError::Internal(why)
+            tracing::warn!(why = %message, "cannot commit a cluster change");
+            OperatorError::Internal(message)
         },
     }
 }

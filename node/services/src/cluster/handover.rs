@@ -40,7 +40,8 @@ pub struct HandoverProgress(Mutex<HandoverStatus>);
 impl HandoverProgress {
     pub(crate) fn report(&self, progress: String) {
         let mut status = self.0.lock();
-        (status.progress, status.error) = (Some(progress), None);
+        status.progress = Some(progress);
+        status.error = None;
     }
 }
 
@@ -86,7 +87,8 @@ impl ClusterService {
     /// Picks an active node. Prefers the one that inherited the least, and then the newest, which
     /// usually replaces this node and has an empty disk.
     fn pick_heir(&self, failures: usize) -> Option<NodeId> {
-        let (map, peers) = (self.0.control_plane.map(), self.0.nodes.peers());
+        let map = self.0.control_plane.map();
+        let peers = self.0.nodes.peers();
         let candidates = peers.iter().filter_map(|peer| {
             let node = map.nodes.get(&peer.node).filter(|node| node.is_active())?;
             let holders = map
@@ -97,10 +99,11 @@ impl ClusterService {
             let rank = (!node.profile.roles.shards, inherited, Reverse(peer.node));
             (peer.reach == Reachability::Connected).then_some(rank)
         });
+
         let mut candidates: Vec<_> = candidates.collect();
         candidates.sort_unstable();
-        let (.., Reverse(heir)) = candidates.get(failures.checked_rem(candidates.len())?)?;
-        Some(*heir)
+        let (.., Reverse(successor)) = candidates.get(failures.checked_rem(candidates.len())?)?;
+        Some(*successor)
     }
 }
 
@@ -115,6 +118,7 @@ impl Handover {
             }
             return Ok(Next::Scheduled);
         }
+
         // A node with a replica can become its owner again, and would then record more history.
         let has_replicas = local
             .shards
@@ -125,9 +129,11 @@ impl Handover {
         if has_replicas || is_removed || !local.control_plane.map().hands_over_data() {
             return Ok(Next::Scheduled);
         }
+
         self.has_started = true;
         local.media.files.set_leaving(true);
         local.history.pause(true);
+
         let canceled = async {
             while cluster.is_leaving() {
                 sleep(POLL_INTERVAL).await;
@@ -137,9 +143,10 @@ impl Handover {
             result = Box::pin(self.hand_over(cluster)) => result,
             () = canceled => return Ok(Next::After(Duration::ZERO)),
         };
+
         match result {
-            Ok(waits_for) => {
-                local.handover.report(waits_for);
+            Ok(progress) => {
+                local.handover.report(progress);
                 Ok(Next::Scheduled)
             },
             Err(error) => {
@@ -152,37 +159,43 @@ impl Handover {
 
     /// Returns a description of what the node waits for next.
     async fn hand_over(&mut self, cluster: &ClusterService) -> Result<String, String> {
-        let heir = cluster.pick_heir(self.failures);
-        let heir = heir.ok_or("no active node is reachable to take over the data")?;
-        let failed = |what| move |why| format!("cannot hand over {what} to node {heir}: {why}");
-        crate::artifacts::replication::hand_over(cluster, heir)
+        let successor = cluster.pick_heir(self.failures);
+        let successor = successor.ok_or("no active node is reachable to take over the data")?;
+        let failed = |subject| {
+            move |error| format!("cannot hand over {subject} to node {successor}: {error}")
+        };
+
+        crate::artifacts::replication::hand_over(cluster, successor)
             .await
             .map_err(failed("artifacts"))?;
-        let media = self.media.run(cluster, heir).await;
+        let media = self.media.run(cluster, successor).await;
         if !media.map_err(failed("attachments"))? {
             return Ok("it waits for its last uploads".to_owned());
         }
-        let history = self.history.run(cluster, heir).await;
+
+        let history = self.history.run(cluster, successor).await;
         if !history.map_err(failed("history"))? {
             return Ok("it waits for its history files to stop changing".to_owned());
         }
         if !cluster.0.history.drain_to_clickhouse().await {
             return Ok("it waits for ClickHouse to accept its spooled history".to_owned());
         }
+
         // A client can add records at any time, so the spools go last.
         let clients = cluster.0.broker.connected();
-        let spools = sinks::handover::run(cluster, heir).await;
+        let spools = sinks::handover::run(cluster, successor).await;
         spools.map_err(failed("sink records"))?;
         if clients.max(cluster.0.broker.connected()) > 0 {
             return Ok("it waits for its last clients to disconnect".to_owned());
         }
+
         let node = cluster.0.nodes.me();
-        let removed = cluster
-            .0
-            .control_plane
-            .command(Command::HandedOver { node, heir });
-        match removed.await {
-            Ok(()) => tracing::info!(heir = heir.0, "handed over the data of this node"),
+        let removal = cluster.0.control_plane.command(Command::HandedOver {
+            node,
+            heir: successor,
+        });
+        match removal.await {
+            Ok(()) => tracing::info!(heir = successor.0, "handed over the data of this node"),
             // Usually the node still votes in the meta group.
             Err(error) => tracing::debug!(%error, "cannot complete the removal yet"),
         }

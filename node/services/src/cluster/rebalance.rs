@@ -72,10 +72,12 @@ impl ClusterService {
                     Release::V0_3
                 )));
             }
+
             let step = self.connection_counts().await.0.step(rate);
             let map = self.0.control_plane.map();
             let address = |node: &NodeId| map.nodes.get(node)?.profile.addresses.client.clone();
             let servers: Vec<String> = step.receivers.iter().filter_map(address).collect();
+
             let mut calls = Vec::new();
             for (&node, &count) in &step.disconnects {
                 let request = ShedConnections {
@@ -85,13 +87,16 @@ impl ClusterService {
                 };
                 calls.push(self.call(node, request, step.duration + RESPONSE_TIMEOUT));
             }
-            let (mut disconnected, mut errors) = (0, Vec::new());
+
+            let mut disconnected = 0;
+            let mut errors = Vec::new();
             for (node, reply) in step.disconnects.keys().zip(join_all(calls).await) {
                 match reply {
                     Ok(count) => disconnected += count,
-                    Err(why) => errors.push(format!("node {node}: {why}")),
+                    Err(error) => errors.push(format!("node {node}: {error}")),
                 }
             }
+
             if errors.is_empty() {
                 return Ok(RebalanceResult { disconnected });
             }
@@ -105,7 +110,8 @@ impl ClusterService {
     /// Returns the counts of the active gateways, and the IDs of those with an unknown count.
     async fn connection_counts(&self) -> (ConnectionCounts, Vec<u64>) {
         let reports = self.reports().await;
-        let (mut counts, mut missing) = (ConnectionCounts::default(), Vec::new());
+        let mut counts = ConnectionCounts::default();
+        let mut missing = Vec::new();
         let map = self.0.control_plane.map();
         for (id, node) in map.members().filter(|(_, node)| node.profile.roles.gateway) {
             match (node.state, reports.get(&id)) {

@@ -36,6 +36,7 @@ impl ClusterService {
             if !force && matches!(state, Some(NodeState::Drained | NodeState::Leaving)) {
                 self.check_can_hand_over(node).await?;
             }
+
             self.0
                 .control_plane
                 .command(Command::Remove { node, force })
@@ -45,7 +46,7 @@ impl ClusterService {
     }
 
     async fn check_can_hand_over(&self, node: NodeId) -> Result<(), OperatorError> {
-        let why = if !self.0.control_plane.map().hands_over_data() {
+        let reason = if !self.0.control_plane.map().hands_over_data() {
             format!(
                 "node {node} can hand over its data only when all nodes run release {}: upgrade them",
                 Release::V0_3
@@ -55,8 +56,9 @@ impl ClusterService {
         } else {
             return Ok(());
         };
+
         Err(OperatorError::Conflict(format!(
-            "{why}, or remove node {node} with --force and lose {LOCAL_DATA}"
+            "{reason}, or remove node {node} with --force and lose {LOCAL_DATA}"
         )))
     }
 
@@ -70,6 +72,7 @@ impl ClusterService {
         if leaving.is_empty() || !map.hands_over_data() {
             return;
         }
+
         let replies = self.call_nodes(leaving, GetHandover, STATUS_TIMEOUT).await;
         for node in nodes {
             let id = NodeId(node.id);

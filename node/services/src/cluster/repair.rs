@@ -44,7 +44,7 @@ pub struct SkippedShard {
 
 impl SkippedShard {
     fn new(id: u16, reason: SkipReason) -> Self {
-        let why = match reason {
+        let message = match reason {
             SkipReason::InProgress => {
                 "an earlier repair is rebuilding it: see `umbel ctl shard list --trouble`"
             },
@@ -55,10 +55,11 @@ impl SkippedShard {
                 "a replica does not run: fix the cause that `umbel ctl node list` shows, restart that node, and repair again"
             },
         };
+
         Self {
             id,
             in_progress: reason == SkipReason::InProgress,
-            why: why.to_owned(),
+            why: message.to_owned(),
         }
     }
 }
@@ -138,6 +139,7 @@ impl ClusterService {
                 },
                 last_change_at: None,
             });
+
             let mut report = RepairReport {
                 lost_nodes: plan.lost.iter().map(|node| node.0).collect(),
                 shards: shards.collect(),
@@ -189,10 +191,10 @@ impl ClusterService {
 
     /// Sets the number of replicas per shard. The replicas are added or removed in the background.
     pub async fn set_replicas(&self, count: u8) -> Result<(), OperatorError> {
-        let oldest = self.0.control_plane.map().oldest_release();
-        if oldest < Release::V0_4 {
+        let oldest_release = self.0.control_plane.map().oldest_release();
+        if oldest_release < Release::V0_4 {
             return Err(OperatorError::Conflict(format!(
-                "the cluster uses the formats of release {oldest}, and this setting needs {}: complete the upgrade",
+                "the cluster uses the formats of release {oldest_release}, and this setting needs {}: complete the upgrade",
                 Release::V0_4
             )));
         }

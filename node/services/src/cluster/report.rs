@@ -36,29 +36,29 @@ impl NodeReport {
     pub(super) fn is_partitioned(&self) -> bool {
         self.ailments
             .iter()
-            .any(|ailment| ailment == PARTITION_MESSAGE)
+            .any(|problem| problem == PARTITION_MESSAGE)
     }
 
     /// Returns `true` if the node's disk rejects writes.
     pub(super) fn is_full(&self) -> bool {
         self.ailments
             .iter()
-            .any(|ailment| ailment == DISK_FULL_MESSAGE)
+            .any(|problem| problem == DISK_FULL_MESSAGE)
     }
 }
 
 /// Describes disk problems.
 pub(super) fn describe_disk_problems(disk: Health) -> Vec<String> {
     let sync_ms = disk.pace.usual.as_millis();
-    let slow = format!(
+    let slow_message = format!(
         "its disk is slow (a sync takes {sync_ms} ms): its shards move to faster nodes, if there are any"
     );
-    let found = [
+    let problems = [
         (disk.full, DISK_FULL_MESSAGE.to_owned()),
-        (disk.pace.is_slow, slow),
+        (disk.pace.is_slow, slow_message),
     ];
-    let found = found.into_iter().filter(|(is_so, _)| *is_so);
-    found.map(|(_, words)| words).collect()
+    let problems = problems.into_iter().filter(|(applies, _)| *applies);
+    problems.map(|(_, message)| message).collect()
 }
 
 /// Describes the network faults of one node.
@@ -74,22 +74,20 @@ pub(super) fn describe_cut_links(node: NodeId, links: &LinkStatus) -> Vec<String
 }
 
 /// Describes the largest clock offset to a peer.
-pub(super) fn describe_clock_skew(furthest: ClockOffset) -> String {
+pub(super) fn describe_clock_skew(largest_offset: ClockOffset) -> String {
     format!(
         "its clock is {} that of node {}: times in shadows and logs are wrong, and certificates \
          and logins are accepted too early or too long; set it with chrony or NTP",
-        format_clock_offset(-furthest.ahead_ms),
-        furthest.node
+        format_clock_offset(-largest_offset.ahead_ms),
+        largest_offset.node
     )
 }
 
 /// Formats a clock offset, such as "1.5 s behind".
 pub fn format_clock_offset(ahead_ms: i64) -> String {
-    let (tenths, side) = (
-        ahead_ms.unsigned_abs() / 100,
-        if ahead_ms < 0 { "behind" } else { "ahead of" },
-    );
-    format!("{}.{} s {side}", tenths / 10, tenths % 10)
+    let tenths = ahead_ms.unsigned_abs() / 100;
+    let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
+    format!("{}.{} s {direction}", tenths / 10, tenths % 10)
 }
 
 /// Status of one replica.
@@ -112,13 +110,14 @@ pub(crate) struct ReplicaReport {
 
 impl ReplicaReport {
     pub(crate) fn new(status: ShardStatus, members: Option<Members>) -> Self {
-        let list = |nodes: BTreeSet<NodeId>| nodes.into_iter().collect();
+        let to_vec = |nodes: BTreeSet<NodeId>| nodes.into_iter().collect();
         // A replica on probation does not vote.
         let role = if status.probation && status.role == Role::Follower {
             Role::Learner
         } else {
             status.role
         };
+
         Self {
             shard: status.shard,
             role: role.as_str().to_owned(),
@@ -128,8 +127,8 @@ impl ReplicaReport {
             damage: status.quarantined,
             members: members.map(|members| {
                 (
-                    list(&members.voters - &members.incoming),
-                    list(&members.learners | &members.incoming),
+                    to_vec(&members.voters - &members.incoming),
+                    to_vec(&members.learners | &members.incoming),
                 )
             }),
         }

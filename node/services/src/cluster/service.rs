@@ -83,29 +83,31 @@ impl ClusterService {
     /// Builds this node's status report.
     fn report(&self) -> NodeReport {
         let status = self.0.shards.status().into_iter();
-        let copies = status.map(|status| {
+        let replicas = status.map(|status| {
             let members = self.0.shards.members(status.shard);
             ReplicaReport::new(status, members)
         });
-        let mut ailments = describe_disk_problems(self.0.shards.health());
-        ailments.extend(describe_cut_links(
+
+        let mut problems = describe_disk_problems(self.0.shards.health());
+        problems.extend(describe_cut_links(
             self.0.nodes.me(),
             &self.0.control_plane.links(),
         ));
-        let clocks = self.0.clocks.as_ref();
-        ailments.extend(
-            clocks
-                .and_then(|clocks| clocks.local_skew())
+        let offsets = self.0.clocks.as_ref();
+        problems.extend(
+            offsets
+                .and_then(|offsets| offsets.local_skew())
                 .map(describe_clock_skew),
         );
-        ailments.extend(self.0.usage.disk_warning());
-        ailments.extend(self.0.history.warning());
+        problems.extend(self.0.usage.disk_warning());
+        problems.extend(self.0.history.warning());
+
         NodeReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at: self.0.started_at,
             connections: self.0.broker.connected() as u64,
-            copies: copies.collect(),
-            ailments,
+            copies: replicas.collect(),
+            ailments: problems,
         }
     }
 
@@ -179,37 +181,39 @@ impl ClusterService {
     /// newer.
     fn version_gated_command(&self, command: Command) -> BoxFuture<'_, Result<(), OperatorError>> {
         let map = self.0.control_plane.map();
-        let oldest = map.oldest_release();
-        if oldest >= Release::V0_2 {
+        let oldest_release = map.oldest_release();
+        if oldest_release >= Release::V0_2 {
             return self.0.control_plane.command(command);
         }
-        let denied = if map.nodes.is_empty() {
+
+        let error = if map.nodes.is_empty() {
             OperatorError::NoQuorum("this node has not heard of the others yet".to_owned())
         } else {
             OperatorError::Conflict(format!(
-                "a node of the cluster runs release {oldest}, and this needs {} on all of them: `umbel ctl node list` shows which to \
+                "a node of the cluster runs release {oldest_release}, and this needs {} on all of them: `umbel ctl node list` shows which to \
                  update first",
                 Release::V0_2
             ))
         };
-        Box::pin(std::future::ready(Err(denied)))
+        Box::pin(std::future::ready(Err(error)))
     }
 
     /// Waits until the assigned node owns the shard.
     async fn wait_for_transfer(&self, shard: ShardId, to: NodeId) -> Result<(), OperatorError> {
         let mut changes = self.0.nodes.changes();
-        let arrived = async {
+        let transfer = async {
             while self.0.nodes.owner(shard).map(|owner| owner.node) != Some(to) {
                 // A notification may still be in flight, so poll as well.
                 drop(tokio::time::timeout(TRANSFER_POLL_INTERVAL, changes.changed()).await);
             }
         };
-        let why = format!(
+
+        let reason = format!(
             "shard {shard} has not moved yet; the move continues when node {to} is healthy"
         );
-        tokio::time::timeout(TRANSFER_TIMEOUT, arrived)
+        tokio::time::timeout(TRANSFER_TIMEOUT, transfer)
             .await
-            .map_err(|_elapsed| OperatorError::NoQuorum(why))
+            .map_err(|_elapsed| OperatorError::NoQuorum(reason))
     }
 
     /// Returns a summary of the cluster.
@@ -244,10 +248,11 @@ impl ClusterService {
         if !draining {
             return self.0.control_plane.command(Command::Undrain { node });
         }
+
         Box::pin(async move {
             let has_cuts = !self.0.control_plane.links().cuts.is_empty();
-            if has_cuts && let Some(why) = self.observe_cluster().await.drain_blocker(node) {
-                return Err(OperatorError::Conflict(why));
+            if has_cuts && let Some(reason) = self.observe_cluster().await.drain_blocker(node) {
+                return Err(OperatorError::Conflict(reason));
             }
             self.0.control_plane.command(Command::Drain { node }).await
         })
@@ -255,7 +260,8 @@ impl ClusterService {
 
     /// Transfers the ownership of a shard.
     pub fn transfer(&self, shard: u16, node: u64) -> BoxFuture<'_, Result<(), OperatorError>> {
-        let (shard, to) = (ShardId(shard), NodeId(node));
+        let shard = ShardId(shard);
+        let to = NodeId(node);
         let node = Some(to);
         Box::pin(async move {
             self.0
@@ -282,10 +288,10 @@ impl ClusterService {
     /// replacement.
     pub fn set_replace_after(
         &self,
-        after: Option<Duration>,
+        delay: Option<Duration>,
     ) -> BoxFuture<'_, Result<(), OperatorError>> {
         let settings = Settings {
-            replace_after: after,
+            replace_after: delay,
         };
         self.version_gated_command(Command::Set { settings })
     }

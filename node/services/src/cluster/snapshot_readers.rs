@@ -67,11 +67,11 @@ impl SnapshotReaders {
     /// Takes a snapshot of the catalog, if this node leads the meta group. Omits the group's other
     /// state, in particular its keys.
     pub(super) async fn take_catalog(&self, shards: &Shards) -> Result<SnapshotHandle, String> {
-        let whole = shards.export_snapshot(ShardId::META).await?;
-        let index = whole.mark.index;
-        let of_catalog =
-            move || snapshot::extract_tables(&whole, &[Table::Catalog, Table::Revocation]);
-        let bytes = tokio::task::spawn_blocking(of_catalog).await;
+        let meta_snapshot = shards.export_snapshot(ShardId::META).await?;
+        let index = meta_snapshot.mark.index;
+        let extract_catalog =
+            move || snapshot::extract_tables(&meta_snapshot, &[Table::Catalog, Table::Revocation]);
+        let bytes = tokio::task::spawn_blocking(extract_catalog).await;
         let bytes = bytes.map_err(|panic| panic.to_string())?;
         let bytes = bytes.map_err(|error| error.to_string())?;
         self.evict_idle();
@@ -88,12 +88,12 @@ impl SnapshotReaders {
 
     pub(crate) fn open(&self, reader: Box<dyn Read + Send>, index: u64) -> SnapshotHandle {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
-        let open = OpenSnapshot {
+        let snapshot = OpenSnapshot {
             reader,
             offset: 0,
             touched: Instant::now(),
         };
-        self.open.lock().insert(ticket, open);
+        self.open.lock().insert(ticket, snapshot);
         SnapshotHandle { ticket, index }
     }
 
@@ -104,24 +104,26 @@ impl SnapshotReaders {
         offset: u64,
     ) -> Result<SnapshotChunk, String> {
         // Remove the entry during the read, to avoid holding the lock across disk I/O.
-        let open = self.open.lock().remove(&ticket);
-        let mut open = open.ok_or("this snapshot is not there any more")?;
-        if open.offset != offset {
+        let snapshot = self.open.lock().remove(&ticket);
+        let mut snapshot = snapshot.ok_or("this snapshot is not there any more")?;
+        if snapshot.offset != offset {
             return Err(format!("{offset} is not the next read offset"));
         }
-        let read = tokio::task::spawn_blocking(move || {
+
+        let result = tokio::task::spawn_blocking(move || {
             let mut bytes = Vec::with_capacity(CHUNK_BYTES);
             let limit = CHUNK_BYTES as u64;
-            let read = open.reader.by_ref().take(limit).read_to_end(&mut bytes);
-            read.map(|_| (open, bytes))
+            let result = snapshot.reader.by_ref().take(limit).read_to_end(&mut bytes);
+            result.map(|_| (snapshot, bytes))
         });
-        let read = read.await.map_err(|panic| panic.to_string())?;
-        let (mut open, bytes) = read.map_err(|error| error.to_string())?;
+        let result = result.await.map_err(|panic| panic.to_string())?;
+        let (mut snapshot, bytes) = result.map_err(|error| error.to_string())?;
+
         let is_last = bytes.len() < CHUNK_BYTES;
         if !is_last {
-            open.offset += bytes.len() as u64;
-            open.touched = Instant::now();
-            self.open.lock().insert(ticket, open);
+            snapshot.offset += bytes.len() as u64;
+            snapshot.touched = Instant::now();
+            self.open.lock().insert(ticket, snapshot);
         }
         Ok(SnapshotChunk {
             bytes: bytes.into(),
@@ -133,7 +135,7 @@ impl SnapshotReaders {
     pub(super) fn evict_idle(&self) {
         self.open
             .lock()
-            .retain(|_, open| open.touched.elapsed() < IDLE_TIMEOUT);
+            .retain(|_, snapshot| snapshot.touched.elapsed() < IDLE_TIMEOUT);
     }
 }
 

@@ -19,11 +19,11 @@ pub struct Standalone(Arc<ClusterMap>);
 
 impl Standalone {
     pub fn new(me: NodeId, shards: u16, now: Timestamp) -> Self {
-        let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
+        let no_address = SocketAddr::from(([127, 0, 0, 1], 0));
         let profile = Profile {
             addresses: Addresses {
-                link: nowhere,
-                gossip: nowhere,
+                link: no_address,
+                gossip: no_address,
                 client: None,
             },
             zone: String::new(),
@@ -35,11 +35,12 @@ impl Standalone {
             state: NodeState::Active,
             admitted_at: now,
         };
-        let row = Assignment {
+
+        let assignment = Assignment {
             replicas: vec![me],
             ..Assignment::default()
         };
-        let shards = (0..shards).map(|shard| (ShardId(shard), row.clone()));
+        let shards = (0..shards).map(|shard| (ShardId(shard), assignment.clone()));
         Self(Arc::new(ClusterMap {
             nodes: BTreeMap::from([(me, node)]),
             shards: shards.collect(),
@@ -48,9 +49,10 @@ impl Standalone {
     }
 
     fn refuse<T: Send + 'static>() -> BoxFuture<'static, Result<T, OperatorError>> {
-        let why = "this node is standalone: there is no `bind` in [cluster] of its configuration";
+        let reason =
+            "this node is standalone: there is no `bind` in [cluster] of its configuration";
         Box::pin(std::future::ready(Err(OperatorError::Conflict(
-            why.to_owned(),
+            reason.to_owned(),
         ))))
     }
 }

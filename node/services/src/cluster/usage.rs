@@ -95,7 +95,7 @@ impl UsageLog {
     pub fn push(&self, at: Timestamp, usage: Usage) {
         let mut samples = self.samples.lock();
         // The clock may have been set back.
-        samples.retain(|(earlier, _)| *earlier < at);
+        samples.retain(|(sampled_at, _)| *sampled_at < at);
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
         }
@@ -112,8 +112,8 @@ impl UsageLog {
 
     pub(super) fn newest(&self, limit: u16) -> Vec<(Timestamp, Usage)> {
         let samples = self.samples.lock();
-        let older = samples.len().saturating_sub(limit.into());
-        samples.iter().skip(older).copied().collect()
+        let skipped = samples.len().saturating_sub(limit.into());
+        samples.iter().skip(skipped).copied().collect()
     }
 }
 
@@ -131,6 +131,7 @@ impl ClusterService {
                 samples: samples.collect(),
             }
         });
+
         ClusterUsage {
             interval_seconds: UsageLog::INTERVAL_MILLIS / 1000,
             items: items.collect(),

@@ -40,10 +40,12 @@ pub(super) struct ClusterObservation {
 impl ClusterObservation {
     pub(super) fn cluster(&self) -> Cluster {
         let count = |n: usize| n as u64;
-        let (nodes, shards) = (self.nodes(), self.shards());
-        let up = |node: &&Node| !matches!(node.state, NodeState::Down | NodeState::Unreachable);
-        let served =
+        let nodes = self.nodes();
+        let shards = self.shards();
+        let is_up = |node: &&Node| !matches!(node.state, NodeState::Down | NodeState::Unreachable);
+        let is_served =
             |shard: &&Shard| !matches!(shard.state, ShardState::NoQuorum | ShardState::NoOwner);
+
         Cluster {
             id: self
                 .map
@@ -58,21 +60,21 @@ impl ClusterObservation {
                 .map(|(node, _)| node.0),
             map_version: self.map.counters.revision,
             nodes: count(nodes.len()),
-            nodes_up: count(nodes.iter().filter(up).count()),
+            nodes_up: count(nodes.iter().filter(is_up).count()),
             shards: count(shards.len()),
-            shards_served: count(shards.iter().filter(served).count()),
+            shards_served: count(shards.iter().filter(is_served).count()),
             shards_ok: count(shards.iter().filter(|s| s.state == ShardState::Ok).count()),
-            replace_after_seconds: self.map.settings.replace_after.map(|after| after.as_secs()),
+            replace_after_seconds: self.map.settings.replace_after.map(|delay| delay.as_secs()),
             gossip_key: self.gossip_key(),
             replicas: count(replica_count(&self.map)),
             safe_to_stop: nodes
                 .iter()
-                .filter(up)
+                .filter(is_up)
                 .filter(|node| node.safe_to_stop)
                 .map(|node| node.id)
                 .collect(),
             warnings: self.quorum_warnings(),
-            held_release: self.map.held_release().map(|held| held.to_string()),
+            held_release: self.map.held_release().map(|release| release.to_string()),
         }
     }
 
@@ -99,20 +101,25 @@ impl ClusterObservation {
 
     fn node(&self, id: NodeId, node: &cluster::Node, stop_blocked: Option<String>) -> Node {
         let report = self.reports.get(&id);
-        let (state, why) = self.evaluate_node(id, node, report);
+        let (state, reasons) = self.evaluate_node(id, node, report);
+
         // An unresponsive node is still a member of its Raft groups.
-        let held = report.is_none().then(|| self.replica_count(id));
-        let copies = report.map_or(&[][..], |report| &report.copies);
-        let copies = copies.iter().filter(|copy| copy.shard != ShardId::META);
-        let behind = |copy: &ReplicaReport| self.lag(copy).unwrap_or_default();
+        let replica_count = report.is_none().then(|| self.replica_count(id));
+        let replicas = report.map_or(&[][..], |report| &report.copies);
+        let replicas = replicas
+            .iter()
+            .filter(|replica| replica.shard != ShardId::META);
+        let lag_of = |replica: &ReplicaReport| self.lag(replica).unwrap_or_default();
+
         let profile = &node.profile;
         let roles = profile.roles.to_string();
         // Port 0 marks a standalone node.
         let address = profile.addresses.link;
+
         Node {
             id: id.0,
             state,
-            why,
+            why: reasons,
             is_me: id == self.me,
             draining: matches!(
                 node.state,
@@ -133,9 +140,12 @@ impl ClusterObservation {
             roles: roles.split(',').map(str::to_owned).collect(),
             version: report.map(|report| report.version.clone()),
             meta: self.meta_role(id),
-            owned: copies.clone().filter(|copy| copy.term.is_some()).count() as u64,
-            copies: held.unwrap_or_else(|| copies.clone().count()) as u64,
-            lag: copies.map(behind).sum(),
+            owned: replicas
+                .clone()
+                .filter(|replica| replica.term.is_some())
+                .count() as u64,
+            copies: replica_count.unwrap_or_else(|| replicas.clone().count()) as u64,
+            lag: replicas.map(lag_of).sum(),
             connections: report.map_or(0, |report| report.connections),
             started_at: report.map(|report| report.started_at.into()),
         }
@@ -148,11 +158,11 @@ impl ClusterObservation {
             .shards
             .iter()
             .filter(|(id, _)| **id != ShardId::META);
-        let counts = shards.filter(|(id, row)| match self.members(**id) {
+        let hosted = shards.filter(|(id, assignment)| match self.members(**id) {
             Some((voters, learners)) => voters.contains(&node) || learners.contains(&node),
-            None => row.includes(node),
+            None => assignment.includes(node),
         });
-        counts.count()
+        hosted.count()
     }
 
     /// Returns a node's health and its problems, worst first.
@@ -165,27 +175,31 @@ impl ClusterObservation {
         let Some(report) = report else {
             return self.evaluate_unresponsive(id, node);
         };
-        let mut why = report.ailments.clone();
-        let running = |copy: &&ReplicaReport| !copy.is_running();
-        for copy in report.copies.iter().filter(running) {
-            let detail = copy.damage.as_deref().unwrap_or("its group is stopped");
-            why.push(format!("shard {}: {detail}", copy.shard));
+
+        let mut reasons = report.ailments.clone();
+        let is_stopped = |replica: &&ReplicaReport| !replica.is_running();
+        for replica in report.copies.iter().filter(is_stopped) {
+            let detail = replica.damage.as_deref().unwrap_or("its group is stopped");
+            reasons.push(format!("shard {}: {detail}", replica.shard));
         }
-        let far = |copy: &&ReplicaReport| self.lag(copy).is_some_and(|lag| lag > LAG_MAX);
-        let late = report.copies.iter().filter(far).count();
-        if late > 0 {
-            why.push(format!("{late} replicas are far behind"));
+        let is_lagging =
+            |replica: &&ReplicaReport| self.lag(replica).is_some_and(|lag| lag > LAG_MAX);
+        let lagging = report.copies.iter().filter(is_lagging).count();
+        if lagging > 0 {
+            reasons.push(format!("{lagging} replicas are far behind"));
         }
-        let is_sound = why.iter().all(|why| {
-            why.starts_with(super::LOW_DISK_PREFIX)
-                || why.starts_with(crate::history::clickhouse::WARNING_PREFIX)
+
+        let is_healthy = reasons.iter().all(|reasons| {
+            reasons.starts_with(super::LOW_DISK_PREFIX)
+                || reasons.starts_with(crate::history::clickhouse::WARNING_PREFIX)
         });
-        let is_led =
+        let has_meta_leader =
             !self.map.shards.contains_key(&ShardId::META) || self.owner(ShardId::META).is_some();
-        if !is_led {
-            why.push("it is not part of a quorum".to_owned());
+        if !has_meta_leader {
+            reasons.push("it is not part of a quorum".to_owned());
         }
-        let stage = match node.state {
+
+        let stage_message = match node.state {
             Stage::Draining => Some("its shards and clients are moving to other nodes".to_owned()),
             Stage::Drained if self.leads_across_cut(id) => {
                 Some("it is drained, but leads in place of nodes with a cut link".to_owned())
@@ -194,80 +208,87 @@ impl ClusterObservation {
             Stage::Leaving => Some(LEAVING_MESSAGE.to_owned()),
             Stage::Joining | Stage::Active | Stage::Removed => None,
         };
-        why.extend(stage);
-        let verdict = match (is_sound, node.state) {
+        reasons.extend(stage_message);
+
+        let state = match (is_healthy, node.state) {
             (false, _) => NodeState::Degraded,
             (true, Stage::Draining | Stage::Leaving) => NodeState::Draining,
             (true, Stage::Drained) => NodeState::Drained,
-            (true, Stage::Joining | Stage::Active | Stage::Removed) if !is_led => {
+            (true, Stage::Joining | Stage::Active | Stage::Removed) if !has_meta_leader => {
                 NodeState::Degraded
             },
             (true, Stage::Joining | Stage::Active | Stage::Removed) => NodeState::Up,
         };
-        (verdict, why)
+        (state, reasons)
     }
 
     /// Evaluates a node that sent no report.
     fn evaluate_unresponsive(&self, id: NodeId, node: &cluster::Node) -> (NodeState, Vec<String>) {
         if node.state == Stage::Joining {
-            let why = "it has joined but has not been started yet";
-            return (NodeState::Down, vec![why.to_owned()]);
+            let reason = "it has joined but has not been started yet";
+            return (NodeState::Down, vec![reason.to_owned()]);
         }
+
         let peer = self.peers.iter().find(|peer| peer.node == id);
-        let (state, why) = match peer.map(|peer| peer.reach) {
+        let (state, reason) = match peer.map(|peer| peer.reach) {
             Some(Reachability::Connected) => {
                 (NodeState::Degraded, "its link is up and it does not answer")
             },
             Some(Reachability::Unreachable) => (NodeState::Unreachable, "the link to it is down"),
             Some(Reachability::Gone) | None => (NodeState::Down, "there is no link to it"),
         };
-        let mut why = vec![why.to_owned()];
+
+        let mut reason = vec![reason.to_owned()];
         if node.state == Stage::Leaving {
-            why.push(LEAVING_MESSAGE.to_owned());
+            reason.push(LEAVING_MESSAGE.to_owned());
         }
-        (state, why)
+        (state, reason)
     }
 
     fn meta_role(&self, id: NodeId) -> Option<String> {
-        let row = self.map.shards.get(&ShardId::META)?;
+        let assignment = self.map.shards.get(&ShardId::META)?;
         if self.owner(ShardId::META).map(|(owner, _)| owner) == Some(id) {
             return Some("leader".to_owned());
         }
+
         // The map has the plan. A planned voter does not count for quorum until the group has promoted it.
         let (voters, learners) = self
             .members(ShardId::META)
-            .unwrap_or_else(|| (row.replicas.clone(), row.learners.clone()));
-        let part = match (voters.contains(&id), learners.contains(&id)) {
+            .unwrap_or_else(|| (assignment.replicas.clone(), assignment.learners.clone()));
+        let role = match (voters.contains(&id), learners.contains(&id)) {
             (true, _) => "voter",
             (false, true) => "learner",
             (false, false) => return None,
         };
-        Some(part.to_owned())
+        Some(role.to_owned())
     }
 
     /// Returns the owner with the highest reported term.
     fn owner(&self, shard: ShardId) -> Option<(NodeId, &ReplicaReport)> {
-        let copies = self.replicas(shard);
-        let owners = copies.filter(|(_, copy)| copy.term.is_some());
-        owners.max_by_key(|(_, copy)| copy.term)
+        let replicas = self.replicas(shard);
+        let owners = replicas.filter(|(_, replica)| replica.term.is_some());
+        owners.max_by_key(|(_, replica)| replica.term)
     }
 
     fn replicas(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &ReplicaReport)> {
         self.reports.iter().filter_map(move |(node, report)| {
-            let copy = report.copies.iter().find(|copy| copy.shard == shard)?;
-            Some((*node, copy))
+            let replica = report
+                .copies
+                .iter()
+                .find(|replica| replica.shard == shard)?;
+            Some((*node, replica))
         })
     }
 
     /// Returns the number of entries by which a replica trails the owner's log.
-    fn lag(&self, copy: &ReplicaReport) -> Option<u64> {
-        let (_, owner) = self.owner(copy.shard)?;
-        Some(owner.last_log?.saturating_sub(copy.applied))
+    fn lag(&self, replica: &ReplicaReport) -> Option<u64> {
+        let (_, owner) = self.owner(replica.shard)?;
+        Some(owner.last_log?.saturating_sub(replica.applied))
     }
 
     fn shard(&self, id: ShardId) -> Shard {
-        let planned = self.map.shards.get(&id);
-        let preferred = planned.and_then(cluster::Assignment::preferred);
+        let assignment = self.map.shards.get(&id);
+        let preferred = assignment.and_then(cluster::Assignment::preferred);
         // A drained node is not expected to own shards until it is undrained.
         let is_drained = |id: &NodeId| {
             self.map
@@ -276,21 +297,23 @@ impl ClusterObservation {
                 .is_some_and(cluster::Node::is_drained)
         };
         let preferred = preferred.filter(|id| !is_drained(id));
-        let plan: BTreeSet<NodeId> = planned
+
+        let planned: BTreeSet<NodeId> = assignment
             .into_iter()
             .flat_map(|row| row.replicas.iter().chain(&row.learners).copied())
             .collect();
         let owner = self.owner(id);
         let (voters, learners) = self.members(id).unwrap_or_else(|| {
-            let row = planned.cloned().unwrap_or_default();
+            let row = assignment.cloned().unwrap_or_default();
             (row.replicas, row.learners)
         });
         let holders: BTreeSet<NodeId> = voters.iter().chain(&learners).copied().collect();
-        let (mut state, mut why) = self.evaluate_shard(id, &voters, &holders, &plan);
+
+        let (mut state, mut reasons) = self.evaluate_shard(id, &voters, &holders, &planned);
         if let Some(rebuild) = self.map.repairs.pending(id) {
             state = ShardState::NoQuorum;
             let source = rebuild.source;
-            why = vec![self.replica(id, source).damage.map_or_else(
+            reasons = vec![self.replica(id, source).damage.map_or_else(
                 || {
                     format!(
                         "a repair rebuilds it on node {source}, once all nodes with replicas are up"
@@ -299,21 +322,22 @@ impl ClusterObservation {
                 |damage| format!("its repair is blocked on node {source}: {damage}"),
             )];
         }
+
         Shard {
             id: id.0,
             state,
-            why,
+            why: reasons,
             owner: owner.map(|(node, _)| node.0),
             preferred: preferred.map(|node| node.0),
-            term: owner.and_then(|(_, copy)| Some(copy.term?.0)),
+            term: owner.and_then(|(_, replica)| Some(replica.term?.0)),
             copies: holders.iter().map(|node| self.replica(id, *node)).collect(),
-            planned: plan.iter().map(|node| node.0).collect(),
+            planned: planned.iter().map(|node| node.0).collect(),
         }
     }
 
     fn replica(&self, shard: ShardId, node: NodeId) -> Copy {
-        let found = self.replicas(shard).find(|(holder, _)| *holder == node);
-        let Some((_, copy)) = found else {
+        let entry = self.replicas(shard).find(|(holder, _)| *holder == node);
+        let Some((_, replica)) = entry else {
             return Copy {
                 node: node.0,
                 role: "unknown".to_owned(),
@@ -322,25 +346,28 @@ impl ClusterObservation {
                 damage: None,
             };
         };
+
         Copy {
             node: node.0,
-            role: copy.role.clone(),
-            applied: Some(copy.applied),
-            lag: self.lag(copy),
-            damage: copy.damage.clone(),
+            role: replica.role.clone(),
+            applied: Some(replica.applied),
+            lag: self.lag(replica),
+            damage: replica.damage.clone(),
         }
     }
 
     /// Returns voters and learners according to the owner, or else to the replica with the longest
     /// log. A promotion counts only when all responding voters know it, because the owner may fail.
     fn members(&self, shard: ShardId) -> Option<(Vec<NodeId>, Vec<NodeId>)> {
-        let owner = self.owner(shard).and_then(|(_, copy)| copy.members.clone());
-        let (voters, mut learners) = owner.or_else(|| {
-            let known = self
+        let owner_members = self
+            .owner(shard)
+            .and_then(|(_, report)| report.members.clone());
+        let (voters, mut learners) = owner_members.or_else(|| {
+            let with_members = self
                 .replicas(shard)
-                .filter(|(_, copy)| copy.members.is_some());
-            let furthest = known.max_by_key(|(_, copy)| copy.last_log)?;
-            furthest.1.members.clone()
+                .filter(|(_, report)| report.members.is_some());
+            let most_recent = with_members.max_by_key(|(_, report)| report.last_log)?;
+            most_recent.1.members.clone()
         })?;
 
         let unconfirmed: BTreeSet<_> = self
@@ -363,61 +390,72 @@ impl ClusterObservation {
         holders: &BTreeSet<NodeId>,
         plan: &BTreeSet<NodeId>,
     ) -> (ShardState, Vec<String>) {
-        let copies: BTreeMap<NodeId, &ReplicaReport> = self.replicas(id).collect();
-        let runs = |node: &&NodeId| copies.get(node).is_some_and(|copy| copy.is_running());
-        let silent: Vec<String> = voters
+        let replicas: BTreeMap<NodeId, &ReplicaReport> = self.replicas(id).collect();
+        let is_running = |node: &&NodeId| {
+            replicas
+                .get(node)
+                .is_some_and(|replica| replica.is_running())
+        };
+        let unresponsive: Vec<String> = voters
             .iter()
-            .filter(|node| !runs(node))
-            .map(
-                |node| match copies.get(node).and_then(|copy| copy.damage.as_ref()) {
+            .filter(|node| !is_running(node))
+            .map(|node| {
+                match replicas
+                    .get(node)
+                    .and_then(|replica| replica.damage.as_ref())
+                {
                     Some(damage) => format!("node {node}: {damage}"),
                     None => format!("node {node} does not answer"),
-                },
-            )
+                }
+            })
             .collect();
-        let running = voters.len() - silent.len();
-        let mut why = Vec::new();
+        let running = voters.len() - unresponsive.len();
+
+        let mut reasons = Vec::new();
         if self.owner(id).is_none() {
             let state = if running * 2 > voters.len() {
-                let is_led = copies.values().any(|copy| copy.is_leader());
-                why.push(if is_led {
+                let has_leader = replicas.values().any(|replica| replica.is_leader());
+                reasons.push(if has_leader {
                     "its owner does not serve yet".to_owned()
                 } else {
                     "no owner is elected yet".to_owned()
                 });
                 ShardState::NoOwner
             } else {
-                why.push(format!("{running} of {} voters answer", voters.len()));
+                reasons.push(format!("{running} of {} voters answer", voters.len()));
                 ShardState::NoQuorum
             };
-            why.extend(silent);
-            return (state, why);
+            reasons.extend(unresponsive);
+            return (state, reasons);
         }
+
         let is_full = |node: &&NodeId| self.reports.get(node).is_some_and(NodeReport::is_full);
-        let full = voters.iter().filter(is_full).count();
-        if full * 2 >= voters.len() && full > 0 {
-            why.push(format!(
-                "it rejects writes: the disks of {full} of its {} replicas are full",
+        let full_disks = voters.iter().filter(is_full).count();
+        if full_disks * 2 >= voters.len() && full_disks > 0 {
+            reasons.push(format!(
+                "it rejects writes: the disks of {full_disks} of its {} replicas are full",
                 voters.len()
             ));
-        } else if full > 0 {
-            why.push(format!(
-                "{full} of its {} replicas is on a full disk: if it loses another one, it rejects writes",
+        } else if full_disks > 0 {
+            reasons.push(format!(
+                "{full_disks} of its {} replicas is on a full disk: if it loses another one, it rejects writes",
                 voters.len()
             ));
         }
-        let late = copies.iter().filter(|(node, copy)| {
-            holders.contains(node) && self.lag(copy).is_some_and(|lag| lag > LAG_MAX)
+
+        let lagging = replicas.iter().filter(|(node, replica)| {
+            holders.contains(node) && self.lag(replica).is_some_and(|lag| lag > LAG_MAX)
         });
-        let late = late.map(|(node, _)| format!("the replica on node {node} is far behind"));
-        why.extend(silent.into_iter().chain(late));
-        if !why.is_empty() {
-            return (ShardState::Degraded, why);
+        let lagging = lagging.map(|(node, _)| format!("the replica on node {node} is far behind"));
+        reasons.extend(unresponsive.into_iter().chain(lagging));
+        if !reasons.is_empty() {
+            return (ShardState::Degraded, reasons);
         }
-        let wanted = self.target_replicas();
-        if voters.len() < wanted {
-            let why = format!("it has {} of {wanted} replicas so far", voters.len());
-            return (ShardState::Moving, vec![why]);
+
+        let target = self.target_replicas();
+        if voters.len() < target {
+            let reasons = format!("it has {} of {target} replicas so far", voters.len());
+            return (ShardState::Moving, vec![reasons]);
         }
         if holders != plan {
             let plan: Vec<_> = plan.iter().map(ToString::to_string).collect();
@@ -426,15 +464,19 @@ impl ClusterObservation {
                 vec![format!("replicas move to nodes {}", plan.join(", "))],
             );
         }
-        (ShardState::Ok, why)
+        (ShardState::Ok, reasons)
     }
 }
 
 impl ClusterObservation {
     /// Returns the target replica count for the current nodes.
     fn target_replicas(&self) -> usize {
-        let holds = |node: &cluster::Node| node.is_active() && node.profile.roles.shards;
-        let holders = self.map.members().filter(|(_, node)| holds(node)).count();
+        let holds_shards = |node: &cluster::Node| node.is_active() && node.profile.roles.shards;
+        let holders = self
+            .map
+            .members()
+            .filter(|(_, node)| holds_shards(node))
+            .count();
         holders.clamp(1, replica_count(&self.map))
     }
 }

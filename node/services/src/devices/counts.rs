@@ -17,50 +17,54 @@ impl DeviceService {
     pub(super) async fn count_with_dynamic_groups(
         &self,
         filter: Filter,
-        by: Option<String>,
+        group_by: Option<String>,
     ) -> Result<ClusterTally, Refused> {
         let catalog = &self.catalog;
         let mut names: Vec<Name> = Vec::new();
-        if by.as_deref().map(Field::parse) == Some(Ok(Field::Group)) {
+        if group_by.as_deref().map(Field::parse) == Some(Ok(Field::Group)) {
             catalog.read(|catalog| {
                 names.extend(catalog.groups_with_query().map(|(name, _)| name.clone()));
             });
         }
-        let mut counted = self.router.tally(filter.clone(), by).await?;
-        let Some(mut in_any) = Query::parse("group:*").ok().filter(|_| !names.is_empty()) else {
-            return Ok(counted);
+
+        let mut total = self.router.tally(filter.clone(), group_by).await?;
+        let Some(mut any_group) = Query::parse("group:*").ok().filter(|_| !names.is_empty()) else {
+            return Ok(total);
         };
+
         let mut counts = Vec::new();
         for name in names {
             let members = Query::parse(&format!("group:\"{name}\""))
                 .and_then(|query| catalog.resolve_query(&query));
             // Treat a group whose query cannot be resolved as empty.
             let Ok(members) = members else { continue };
-            in_any = in_any.or(&members);
+            any_group = any_group.or(&members);
             let count = self
                 .router
                 .tally(filter.clone().within_scope(&members), None);
             counts.push(async move { (name, count.await) });
         }
+
         let mut counts = stream::iter(counts).buffered(COUNT_CONCURRENCY);
         while let Some((name, members)) = counts.next().await {
             let members = members?;
-            counted.missing.extend(members.missing);
+            total.missing.extend(members.missing);
             if members.tally.count > 0 {
-                counted
+                total
                     .tally
                     .values
                     .insert(name.to_string(), members.tally.count);
             }
         }
+
         let grouped = self
             .router
-            .tally(filter.within_scope(&in_any), None)
+            .tally(filter.within_scope(&any_group), None)
             .await?;
-        counted.tally.without = counted.tally.count.saturating_sub(grouped.tally.count);
-        counted.missing.extend(grouped.missing);
-        counted.missing.sort_unstable();
-        counted.missing.dedup();
-        Ok(counted)
+        total.tally.without = total.tally.count.saturating_sub(grouped.tally.count);
+        total.missing.extend(grouped.missing);
+        total.missing.sort_unstable();
+        total.missing.dedup();
+        Ok(total)
     }
 }

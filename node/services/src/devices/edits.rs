@@ -55,18 +55,19 @@ pub(super) async fn change_device<T>(
     };
     let outcome = context.scope(change).await?;
 
-    let (before, after) = (before.as_ref(), after(&outcome));
+    let before = before.as_ref();
+    let after = after(&outcome);
     if let Some((before, after)) = before.zip(after)
         && has_policies
         && before.record.attributes.groups != after.record.attributes.groups
     {
         announce(AccessChange::Device);
-        let how = Kick {
+        let kick = Kick {
             clean_session: false,
             prevent_will: true,
         };
         if after.record.is_connected() {
-            devices.clients.kick(&after.id, how).await;
+            devices.clients.kick(&after.id, kick).await;
         }
     }
 
@@ -85,16 +86,17 @@ pub(super) async fn change_device<T>(
 pub async fn ensure_listed(
     services: &Services,
     id: &DeviceId,
-    written: Result<DeviceView, EditError>,
+    result: Result<DeviceView, EditError>,
 ) -> Result<DeviceView, EditError> {
-    let device = written?;
+    let device = result?;
     if device.record.listed {
         return Ok(device);
     }
-    let nothing_new = Bytes::from_static(b"{}");
-    match services.devices.create(id, nothing_new).await {
+
+    let empty_body = Bytes::from_static(b"{}");
+    match services.devices.create(id, empty_body).await {
         Err(EditError::Exists) => Ok(device),
-        listed => listed,
+        created => created,
     }
 }
 
@@ -114,12 +116,12 @@ pub fn contention_problem() -> ServiceError {
 /// Rejects attributes that the catalog does not allow.
 pub fn validate_attributes(
     services: &Services,
-    now: &Attributes,
+    current: &Attributes,
     next: &Attributes,
 ) -> Result<(), ServiceError> {
-    let admitted = services.catalog.validate_attributes(now, next);
-    admitted.map_err(|fault| {
-        let pointer = format!("#{}", fault.pointer);
-        ServiceError::invalid(pointer, "invalid", fault.detail)
+    let result = services.catalog.validate_attributes(current, next);
+    result.map_err(|error| {
+        let pointer = format!("#{}", error.pointer);
+        ServiceError::invalid(pointer, "invalid", error.detail)
     })
 }

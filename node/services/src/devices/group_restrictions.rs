@@ -79,12 +79,13 @@ async fn find_dependent_member(
                         .any(|other| has_policy_without(catalog, other, group))
                 })
         });
+
         let mut lookups = stream::iter(page.devices)
             .map(|device| without_certificate_policy(services, device))
             .buffered(CONCURRENT_LOOKUPS);
-        while let Some(found) = lookups.try_next().await.map_err(unavailable)? {
-            if found.is_some() {
-                return Ok(found);
+        while let Some(dependent) = lookups.try_next().await.map_err(unavailable)? {
+            if dependent.is_some() {
+                return Ok(dependent);
             }
         }
 
@@ -96,10 +97,10 @@ async fn find_dependent_member(
 }
 
 /// Whether `group` has or inherits a policy that does not come through `ending`.
-fn has_policy_without(catalog: &Catalog, group: &Name, ending: &Name) -> bool {
+fn has_policy_without(catalog: &Catalog, group: &Name, excluded: &Name) -> bool {
     std::iter::once(group.clone())
         .chain(catalog.group_ancestors(group))
-        .take_while(|name| name != ending)
+        .take_while(|name| name != excluded)
         .filter_map(|name| catalog.get(Kind::Group, &name))
         .any(|resource| !Group::from_resource(resource).policies.is_empty())
 }
@@ -113,6 +114,7 @@ async fn without_certificate_policy(
     let Some(id) = device.id.as_device() else {
         return Ok(None);
     };
+
     let certificates = services.devices.router.certificates_of(&id).await?;
     let lacks_policy = if certificates.is_empty() {
         device.record.last_seen.is_some()

@@ -48,7 +48,7 @@ const DEVICE_EVENTS: [(EventType, u8); 3] = [
 pub(super) fn enabled_device_events(catalog: &Catalog) -> u8 {
     let enabled = DEVICE_EVENTS
         .iter()
-        .filter(|(family, _)| catalog.publishes(*family));
+        .filter(|(event_type, _)| catalog.publishes(*event_type));
     enabled.map(|(_, bit)| bit).sum()
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn device_messages(
     let is_enabled = |event: &Event| {
         DEVICE_EVENTS
             .iter()
-            .any(|(family, bit)| *family == event.family && types & bit != 0)
+            .any(|(event_type, bit)| *event_type == event.family && types & bit != 0)
     };
     let events = thing_events(device.as_str(), before, after).into_iter();
     events
@@ -74,36 +74,43 @@ pub(crate) fn device_messages(
 
 /// Commits a prepared catalog change and publishes its events.
 pub async fn change_catalog(services: &Services, change: Change) -> Result<Outcome, Refused> {
-    let (catalog, kind, name) = (&services.catalog, change.kind, change.name.clone());
+    let catalog = &services.catalog;
+    let kind = change.kind;
+    let name = change.name.clone();
     if ![Kind::Group, Kind::Type].contains(&kind) {
         return catalog.change(change).await;
     }
     Box::pin(super::check_group_change(services, &change)).await?;
-    let look = || {
-        catalog.read(|all| {
-            all.get(kind, &name)
+
+    let read_resource = || {
+        catalog.read(|snapshot| {
+            snapshot
+                .get(kind, &name)
                 .cloned()
-                .map(|one| (one, all.group_ancestors(&name)))
+                .map(|resource| (resource, snapshot.group_ancestors(&name)))
         })
     };
-    let before = look();
+    let before = read_resource();
     let outcome = catalog.change(change).await?;
-    let after = look();
-    let (operation, last) = match outcome {
+    let after = read_resource();
+
+    let (operation, latest) = match outcome {
         Outcome::Unchanged(_) => return Ok(outcome),
         Outcome::Created(_) => ("created", &after),
         Outcome::Changed(_) => ("updated", &after),
         Outcome::Deleted(_) => ("deleted", &before),
     };
     let mut events = Vec::new();
-    match last {
-        Some((one, _)) if kind == Kind::Type => events.push(type_event(&name, one, operation)),
-        Some((one, above)) => {
-            events.push(group_event(&name, one, above, operation));
+    match latest {
+        Some((resource, _)) if kind == Kind::Type => {
+            events.push(type_event(&name, resource, operation))
+        },
+        Some((resource, ancestors)) => {
+            events.push(group_event(&name, resource, ancestors, operation));
             let parents = [&before, &after].map(|group| {
                 group
                     .iter()
-                    .filter_map(|(one, _)| Group::from_resource(one).parent)
+                    .filter_map(|(resource, _)| Group::from_resource(resource).parent)
                     .collect()
             });
             events.extend(
@@ -113,8 +120,10 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
         },
         None => {},
     }
+
     events.retain(|event| {
-        services.devices.publishes_events && catalog.read(|all| all.publishes(event.family))
+        services.devices.publishes_events
+            && catalog.read(|snapshot| snapshot.publishes(event.family))
     });
     for event in events {
         let devices = &services.devices;
@@ -127,8 +136,8 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
 fn diff_sets<T: Ord>(
     [before, after]: &[BTreeSet<T>; 2],
 ) -> impl Iterator<Item = (&T, &'static str)> {
-    let removed = before.difference(after).map(|one| (one, "removed"));
-    removed.chain(after.difference(before).map(|one| (one, "added")))
+    let removed = before.difference(after).map(|item| (item, "removed"));
+    removed.chain(after.difference(before).map(|item| (item, "added")))
 }
 
 fn thing_events(
@@ -139,15 +148,16 @@ fn thing_events(
     let Some(record) = after.or(before) else {
         return Vec::new();
     };
+
     let thing_id = thing_id_of(name, record);
     let operation = match (before, after) {
         (_, None) => Some("deleted"),
-        (Some(was), _) if was.listed == record.listed => {
-            (was.thing_version() != record.thing_version()).then_some("updated")
+        (Some(previous), _) if previous.listed == record.listed => {
+            (previous.thing_version() != record.thing_version()).then_some("updated")
         },
         _ => Some("created"),
     };
-    let itself = operation.map(|operation| Event {
+    let thing_event = operation.map(|operation| Event {
         family: EventType::Thing,
         subject: format!("thing/{name}"),
         operation,
@@ -159,10 +169,12 @@ fn thing_events(
             "attributes": record.attributes.thing_attributes().collect::<BTreeMap<_, _>>(),
         }),
     });
-    let said = [before, after].map(|thing| thing.map(|thing| &thing.attributes));
+
+    let attributes = [before, after].map(|thing| thing.map(|thing| &thing.attributes));
     // A device type can be any text. Skip invalid names, which would change the topic's structure.
-    let types = said.map(|said| {
-        said.and_then(|said| Name::parse(said.device_type.as_ref()?).ok())
+    let types = attributes.map(|attributes| {
+        attributes
+            .and_then(|attributes| Name::parse(attributes.device_type.as_ref()?).ok())
             .into_iter()
             .collect()
     });
@@ -172,7 +184,12 @@ fn thing_events(
         operation,
         details: json!({ "thingId": thing_id, "thingName": name, "thingTypeName": kind }),
     });
-    let groups = said.map(|said| said.map(|said| said.groups.clone()).unwrap_or_default());
+
+    let groups = attributes.map(|attributes| {
+        attributes
+            .map(|attributes| attributes.groups.clone())
+            .unwrap_or_default()
+    });
     let groups = diff_sets(&groups).map(|(group, operation)| Event {
         family: EventType::ThingGroupMembership,
         subject: format!("thingGroupMembership/thingGroup/{group}/thing/{name}"),
@@ -185,14 +202,14 @@ fn thing_events(
             "membershipId": id(&format!("{group}/{thing_id}")),
         }),
     });
-    itself.into_iter().chain(types).chain(groups).collect()
+
+    thing_event.into_iter().chain(types).chain(groups).collect()
 }
 
-fn type_event(name: &Name, one: &Resource, operation: &'static str) -> Event {
-    let (says, is_deprecated) = (
-        spec_fields(one),
-        DeviceType::from_resource(one).is_deprecated,
-    );
+fn type_event(name: &Name, resource: &Resource, operation: &'static str) -> Event {
+    let spec = spec_fields(resource);
+    let is_deprecated = DeviceType::from_resource(resource).is_deprecated;
+
     Event {
         family: EventType::ThingType,
         subject: format!("thingType/{name}"),
@@ -201,18 +218,24 @@ fn type_event(name: &Name, one: &Resource, operation: &'static str) -> Event {
             "thingTypeId": resource_id(THING_TYPE, name),
             "thingTypeName": name,
             "isDeprecated": is_deprecated,
-            "deprecationDate": is_deprecated.then(|| one.changed_at.millis()),
-            "searchableAttributes": spec_field(&says, "searchable"),
-            "description": spec_field(&says, "description"),
+            "deprecationDate": is_deprecated.then(|| resource.changed_at.millis()),
+            "searchableAttributes": spec_field(&spec, "searchable"),
+            "description": spec_field(&spec, "description"),
         }),
     }
 }
 
-fn group_event(name: &Name, one: &Resource, above: &[Name], operation: &'static str) -> Event {
-    let says = spec_fields(one);
-    let from_root = above.iter().rev().map(|group| {
+fn group_event(
+    name: &Name,
+    resource: &Resource,
+    ancestors: &[Name],
+    operation: &'static str,
+) -> Event {
+    let spec = spec_fields(resource);
+    let from_root = ancestors.iter().rev().map(|group| {
         json!({ "groupArn": arn(REGION, THING_GROUP, group.as_str()), "groupId": resource_id(THING_GROUP, group) })
     });
+
     Event {
         family: EventType::ThingGroup,
         subject: format!("thingGroup/{name}"),
@@ -220,12 +243,12 @@ fn group_event(name: &Name, one: &Resource, above: &[Name], operation: &'static 
         details: json!({
             "thingGroupId": resource_id(THING_GROUP, name),
             "thingGroupName": name,
-            "versionNumber": one.revision,
-            "parentGroupName": above.first(),
-            "parentGroupId": above.first().map(|parent| resource_id(THING_GROUP, parent)),
-            "description": spec_field(&says, "description"),
+            "versionNumber": resource.revision,
+            "parentGroupName": ancestors.first(),
+            "parentGroupId": ancestors.first().map(|parent| resource_id(THING_GROUP, parent)),
+            "description": spec_field(&spec, "description"),
             "rootToParentThingGroups": from_root.collect::<Vec<_>>(),
-            "attributes": spec_field(&says, "attributes"),
+            "attributes": spec_field(&spec, "attributes"),
             "dynamicGroupMappingId": null,
         }),
     }

@@ -29,11 +29,13 @@ impl DeviceService {
     }
 
     async fn write_tombstone(&self, id: &DeviceId) -> Result<(), Refused> {
-        let (store, key) = (self.router.kv()?, key(id));
+        let store = self.router.kv()?;
+        let key = key(id);
         if let Some(device) = self.router.device(id).await? {
             let value = as_patch(&device.record.attributes).to_string();
-            let (old, until) = (store.get(&key).await?, self.clock.shared() + RETENTION);
-            store.swap(&key, old, value, until).await?;
+            let old = store.get(&key).await?;
+            let expires_at = self.clock.shared() + RETENTION;
+            store.swap(&key, old, value, expires_at).await?;
         }
         Ok(())
     }

@@ -37,20 +37,23 @@ impl MediaHandover {
     pub(crate) async fn run(
         &mut self,
         cluster: &ClusterService,
-        heir: NodeId,
+        successor: NodeId,
     ) -> Result<bool, String> {
-        let (media, shards) = (cluster.media(), cluster.shard_count());
+        let media = cluster.media();
+        let shards = cluster.shard_count();
         if media.has_pending().await.map_err(describe)? {
             return Ok(false);
         }
         if !media.has_files().await.map_err(describe)? {
             return Ok(true);
         }
+
         let store = cluster.0.media.router.event_store().map_err(describe)?;
         while self.shard < shards {
             let shard = ShardId(self.shard);
             let events = store.changes(shard, self.revision, PAGE_SIZE).await;
             let events = events.map_err(describe)?;
+
             let files = events
                 .iter()
                 .flat_map(|event| files_on(event, media.node()));
@@ -60,22 +63,29 @@ impl MediaHandover {
                     shard,
                     files: batch.to_vec(),
                 };
-                self.moved += cluster.call(heir, request, RPC_TIMEOUT).await?;
-                self.report(cluster, heir);
+                self.moved += cluster.call(successor, request, RPC_TIMEOUT).await?;
+                self.report(cluster, successor);
             }
+
             (self.shard, self.revision) = match events.last() {
                 Some(last) => (self.shard, last.revision),
                 None => (self.shard + 1, 0),
             };
-            self.report(cluster, heir);
+            self.report(cluster, successor);
         }
+
         Ok(true)
     }
 
-    fn report(&self, cluster: &ClusterService, heir: NodeId) {
-        let (Self { shard, moved, .. }, shards) = (self, cluster.shard_count());
+    fn report(&self, cluster: &ClusterService, successor: NodeId) {
+        let Self {
+            shard,
+            moved: files_moved,
+            ..
+        } = self;
+        let shards = cluster.shard_count();
         cluster.0.handover.report(format!(
-            "attachments move to node {heir}: {moved} files, {shard} of {shards} shards done"
+            "attachments move to node {successor}: {files_moved} files, {shard} of {shards} shards done"
         ));
     }
 }
@@ -128,7 +138,10 @@ impl EventService {
     async fn adopt(&self, AdoptFiles { shard, files }: AdoptFiles) -> Result<u64, String> {
         let copies = files.iter().map(|(device, file)| self.copy(device, file));
         let copies = join_all(copies.collect::<Vec<_>>()).await;
-        let (mut replacements, mut stored, mut failure) = (Vec::new(), Vec::new(), None);
+
+        let mut replacements = Vec::new();
+        let mut stored = Vec::new();
+        let mut failure = None;
         for ((device, file), copy) in files.into_iter().zip(copies) {
             match copy {
                 Ok(mut copy) => {
@@ -146,10 +159,11 @@ impl EventService {
                 Err(error) => failure = Some(error.to_string()),
             }
         }
-        let held = self.store.replace_attachments(shard, replacements).await;
-        let held = held.map_err(describe)?;
-        super::resolve(stored, &held).await;
-        failure.map_or(Ok(held.len() as u64), Err)
+
+        let referenced = self.store.replace_attachments(shard, replacements).await;
+        let referenced = referenced.map_err(describe)?;
+        super::resolve(stored, &referenced).await;
+        failure.map_or(Ok(referenced.len() as u64), Err)
     }
 
     async fn copy(&self, device: &DeviceId, file: &Replacement) -> Result<StoredFile, MediaError> {

@@ -34,36 +34,43 @@ impl EventService {
         &self,
         rate: &ByteRate,
         device: &DeviceId,
-        all: Vec<ParsedEvent>,
+        events: Vec<ParsedEvent>,
     ) -> Result<Vec<Result<bool, String>>, ServiceError> {
         rate.check(device.as_str())?;
-        let sizes = all.iter().flatten().map(|(part, files)| {
+        let sizes = events.iter().flatten().map(|(part, files)| {
             let names = files
                 .iter()
-                .map(|one| one.name.len() + one.content_type.len());
+                .map(|file| file.name.len() + file.content_type.len());
             part.variable_bytes() + names.sum::<usize>()
         });
         rate.charge(device.as_str(), sizes.sum());
+
         let prepare = |incoming: ParsedEvent| async move {
             let (part, files) = incoming?;
-            part.check().map_err(|why| why.to_string())?;
+            part.check().map_err(|error| error.to_string())?;
             match store(self.media(), device, files).await {
-                Err(why @ MediaError::TooLarge(_)) => Err(why.to_string()),
+                Err(error @ MediaError::TooLarge(_)) => Err(error.to_string()),
                 stored => Ok((part, stored)),
             }
         };
-        let all: Vec<_> = all.into_iter().map(prepare).collect();
-        let all: Vec<Result<_, String>> =
-            stream::iter(all).buffered(FILE_CONCURRENCY).collect().await;
-        let (mut results, mut parts, mut trouble) = (Vec::new(), Vec::new(), None);
-        for prepared in all {
+        let events: Vec<_> = events.into_iter().map(prepare).collect();
+        let events: Vec<Result<_, String>> = stream::iter(events)
+            .buffered(FILE_CONCURRENCY)
+            .collect()
+            .await;
+
+        let mut results = Vec::new();
+        let mut parts = Vec::new();
+        let mut media_error = None;
+        for prepared in events {
             results.push(prepared.map(|(part, stored)| {
                 // Store the event even without its picture. A retry can add the picture.
-                let stored = stored.map_err(|why| trouble = Some(why));
+                let stored = stored.map_err(|error| media_error = Some(error));
                 parts.push((part, stored.unwrap_or_default()));
                 false
             }));
         }
+
         let outcomes = self.write(device, parts).await?;
         let outcomes =
             outcomes.ok_or_else(|| ServiceError::not_found("device", device.as_str()))?;
@@ -71,7 +78,8 @@ impl EventService {
         for (result, outcome) in written.zip(outcomes) {
             *result = is_new(outcome)?;
         }
-        trouble.map_or(Ok(results), |why| Err(why.into()))
+
+        media_error.map_or(Ok(results), |error| Err(error.into()))
     }
 }
 
@@ -83,6 +91,7 @@ async fn store(
     if files.is_empty() {
         return Ok(None);
     }
+
     let mut upload = media.upload(device, u64::MAX).await?;
     for file in files {
         upload.begin(&file.name, &file.content_type);
@@ -93,10 +102,10 @@ async fn store(
 
 pub fn is_new(outcome: Outcome) -> Result<Result<bool, String>, ServiceError> {
     match outcome {
-        Outcome::Rejected(why) if why.is_full() => {
-            Err(ServiceError::new(Kind::StorageFull).with_detail(why.to_string()))
+        Outcome::Rejected(reason) if reason.is_full() => {
+            Err(ServiceError::new(Kind::StorageFull).with_detail(reason.to_string()))
         },
-        Outcome::Rejected(why) => Ok(Err(why.to_string())),
+        Outcome::Rejected(reason) => Ok(Err(reason.to_string())),
         Outcome::Created => Ok(Ok(true)),
         Outcome::Merged | Outcome::Unchanged => Ok(Ok(false)),
     }

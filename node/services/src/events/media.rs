@@ -57,7 +57,7 @@ impl LocalMedia {
         nodes: &Arc<dyn Nodes>,
         clock: &Arc<dyn Clock>,
     ) -> io::Result<(Self, [TaskHandle; 2])> {
-        let keep = (settings.event_retention, settings.files.keep);
+        let retention = (settings.event_retention, settings.files.keep);
         let machine = Machine {
             clock: Arc::clone(clock),
             // The directory may be a symlink to a separate disk, or may not exist yet.
@@ -72,10 +72,11 @@ impl LocalMedia {
             nodes: Arc::clone(nodes),
             collecting: Arc::default(),
         };
+
         let expiry = Task::new("event_expiry")
             .every(CLEANUP_INTERVAL)
-            .spawn((media.clone(), keep), |(media, keep)| {
-                Box::pin(media.expire(*keep))
+            .spawn((media.clone(), retention), |(media, retention)| {
+                Box::pin(media.expire(*retention))
             });
         let cleanup = Task::new("media_cleanup")
             .every(CLEANUP_INTERVAL)
@@ -85,8 +86,12 @@ impl LocalMedia {
         Ok((media, [expiry, cleanup]))
     }
 
-    async fn expire(&self, (events, files): (Duration, Duration)) -> TaskResult {
-        let has_more = self.router.local().expire_events(events, files).await?;
+    async fn expire(&self, (event_retention, file_retention): (Duration, Duration)) -> TaskResult {
+        let has_more = self
+            .router
+            .local()
+            .expire_events(event_retention, file_retention)
+            .await?;
         Ok(if has_more {
             Next::After(BACKLOG_INTERVAL)
         } else {
@@ -111,9 +116,10 @@ impl LocalMedia {
         } else {
             Ok(())
         };
+
         match expired.and(collected).and(self.resolve_abandoned().await) {
             Ok(()) => Ok(Next::Scheduled),
-            Err(CleanupError::Refused(why)) => Err(why.into()),
+            Err(CleanupError::Refused(refused)) => Err(refused.into()),
             Err(CleanupError::Media(error)) => Err(TaskError::Failed(format!(
                 "cannot delete media files: {error}"
             ))),
@@ -123,7 +129,7 @@ impl LocalMedia {
     /// Deletes unreferenced files: those on this disk, and those in the bucket whose shard this
     /// node owns.
     pub async fn collect(&self) -> Result<(), CleanupError> {
-        let _turn = self.collecting.lock().await;
+        let _guard = self.collecting.lock().await;
         let store = self.router.event_store()?;
         while self
             .collect_some(&store, MediaLocation::Node(self.nodes.me()))
@@ -139,39 +145,46 @@ impl LocalMedia {
     async fn collect_some(
         &self,
         store: &EventStore,
-        place: MediaLocation,
+        location: MediaLocation,
     ) -> Result<bool, CleanupError> {
-        let mut garbage = store.garbage(place).await?;
+        let mut garbage = store.garbage(location).await?;
         garbage.retain(|shard, _| {
             let owner = self.nodes.owner(*shard);
-            place != MediaLocation::Bucket
+            location != MediaLocation::Bucket
                 || owner.is_some_and(|owner| owner.node == self.nodes.me())
         });
-        let has_any = !garbage.is_empty();
-        let of_shard = |(shard, ids): (_, Vec<_>)| async move {
-            let files: Vec<_> = ids.into_iter().map(|id| MediaFile { id, place }).collect();
+        let has_garbage = !garbage.is_empty();
+
+        let collect_shard = |(shard, ids): (_, Vec<_>)| async move {
+            let files: Vec<_> = ids
+                .into_iter()
+                .map(|id| MediaFile {
+                    id,
+                    place: location,
+                })
+                .collect();
             for file in &files {
                 self.files.delete(*file).await?;
             }
             Ok::<_, CleanupError>(store.mark_collected(shard, files).await?)
         };
-        let all: Vec<_> = garbage.into_iter().map(of_shard).collect();
-        let () = stream::iter(all)
+        let deletions: Vec<_> = garbage.into_iter().map(collect_shard).collect();
+        let () = stream::iter(deletions)
             .buffer_unordered(DELETE_CONCURRENCY)
             .try_collect()
             .await?;
-        Ok(has_any)
+        Ok(has_garbage)
     }
 
     /// Keeps or deletes files whose upload was interrupted or has an unknown outcome.
     async fn resolve_abandoned(&self) -> Result<(), CleanupError> {
         for pending in self.files.abandoned() {
             let store = self.router.event_store()?;
-            let held = store
+            let referenced = store
                 .referenced_files(pending.shard, vec![pending.file.id])
                 .await?;
             self.files
-                .resolve_pending(pending, !held.is_empty())
+                .resolve_pending(pending, !referenced.is_empty())
                 .await?;
         }
         Ok(())

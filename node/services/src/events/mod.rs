@@ -57,18 +57,22 @@ impl EventService {
         device: &DeviceId,
         parts: Vec<(EventPart, Option<StoredFile>)>,
     ) -> Result<Option<Vec<Outcome>>, ServiceError> {
-        let (mut whole, mut files, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
+        let mut full_parts = Vec::new();
+        let mut files = Vec::new();
+        let mut uploads = Vec::new();
         for (mut part, stored) in parts {
             if let Some(mut stored) = stored {
                 part.attachments.append(&mut stored.attachments);
-                uploads.push((whole.len(), stored.id(), part.clone()));
+                uploads.push((full_parts.len(), stored.id(), part.clone()));
                 files.push(stored);
             }
-            whole.push(part);
+            full_parts.push(part);
         }
-        let Some(mut written) = self.store.write(device, whole).await? else {
+
+        let Some(mut written) = self.store.write(device, full_parts).await? else {
             return Ok(None);
         };
+
         let mut repairs = Vec::new();
         for (index, file, part) in uploads {
             let outcome = written.outcomes.get(index);
@@ -80,9 +84,10 @@ impl EventService {
         }
         let mut repairs = stream::iter(repairs).buffer_unordered(REPAIR_CONCURRENCY);
         // After an error, the cleanup task finds out which files are referenced.
-        while let Some(held) = repairs.try_next().await? {
-            written.held.extend(held);
+        while let Some(referenced) = repairs.try_next().await? {
+            written.held.extend(referenced);
         }
+
         resolve(files, &written.held).await;
         Ok(Some(written.outcomes))
     }
@@ -105,16 +110,17 @@ impl EventService {
         offset: u64,
         bytes: u64,
     ) -> impl Stream<Item = Result<Bytes, MediaError>> + Send + use<> {
-        let (nodes, end) = (self.nodes.clone(), offset.saturating_add(bytes));
+        let cluster = self.nodes.clone();
+        let end = offset.saturating_add(bytes);
         stream::try_unfold(offset, move |offset| {
-            let nodes = nodes.clone();
+            let cluster = cluster.clone();
             async move {
-                let left = usize::try_from(end - offset).unwrap_or(usize::MAX);
-                let bytes = left.min(CHUNK_BYTES_MAX);
+                let remaining = usize::try_from(end - offset).unwrap_or(usize::MAX);
+                let bytes = remaining.min(CHUNK_BYTES_MAX);
                 if bytes == 0 {
                     return Ok(None);
                 }
-                let chunk = nodes.read_media(file, offset, bytes).await?;
+                let chunk = cluster.read_media(file, offset, bytes).await?;
                 Ok(Some((chunk, offset + bytes as u64)))
             }
         })
@@ -122,10 +128,10 @@ impl EventService {
 }
 
 /// Keeps the files that are `held`, and deletes the others.
-async fn resolve(files: Vec<StoredFile>, held: &[FileId]) {
+async fn resolve(files: Vec<StoredFile>, referenced: &[FileId]) {
     let resolve = |stored: StoredFile| {
-        let is_held = held.contains(&stored.id());
-        stored.resolve(is_held)
+        let is_referenced = referenced.contains(&stored.id());
+        stored.resolve(is_referenced)
     };
     join_all(files.into_iter().map(resolve).collect::<Vec<_>>()).await;
 }

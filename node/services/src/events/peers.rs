@@ -41,11 +41,13 @@ impl ClusterService {
                     return self.media().read(file, offset, bytes).await;
                 },
             };
+
             // The node was removed, or belongs to the cluster whose backup was restored.
             let map = self.0.control_plane.map();
             if !map.nodes.contains_key(&node) || map.is_removed(node) {
                 return Err(MediaError::Gone);
             }
+
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             let request = ReadMedia {
                 file,
@@ -132,8 +134,8 @@ impl NodeRpc for CollectMedia {
     type Reply = ();
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        let collected = timeout(RPC_TIMEOUT, Box::pin(cluster.0.media.collect())).await;
-        let collected = collected.map_err(|late| late.to_string())?;
-        collected.map_err(|why| why.to_string())
+        let result = timeout(RPC_TIMEOUT, Box::pin(cluster.0.media.collect())).await;
+        let result = result.map_err(|elapsed| elapsed.to_string())?;
+        result.map_err(|error| error.to_string())
     }
 }

@@ -23,6 +23,7 @@ impl EventService {
         let Some(event) = self.store.get(device, &part.id).await? else {
             return Ok(Vec::new());
         };
+
         let mut replacements = Vec::new();
         for replacement in Replacement::for_repeated(&event, &part) {
             if self.is_needed(&event, &replacement).await? {
@@ -32,14 +33,15 @@ impl EventService {
         if replacements.is_empty() {
             return Ok(Vec::new());
         }
+
         let shard = self.store.shard_of(device);
-        let held = self.store.replace_attachments(shard, replacements).await?;
-        if held.is_empty() {
+        let referenced = self.store.replace_attachments(shard, replacements).await?;
+        if referenced.is_empty() {
             let detail = "the lost attachment was not replaced, because its event changed meanwhile or the \
                           device's media quota is full: retry";
             return Err(ServiceError::new(Kind::Overloaded).with_detail(detail));
         }
-        Ok(held)
+        Ok(referenced)
     }
 
     /// Reads the last byte of the stored attachments, which also detects a truncated file.
@@ -52,10 +54,11 @@ impl EventService {
         let pairs = pairs.filter_map(|(name, new)| Some((event.known.attachments.get(name)?, new)));
         let pairs: Vec<_> = pairs.collect();
         let end = pairs.iter().map(|(old, _)| old.offset + old.size).max();
-        let Some(last) = end.and_then(|end| end.checked_sub(1)) else {
+        let Some(last_offset) = end.and_then(|end| end.checked_sub(1)) else {
             return Ok(false);
         };
-        match self.nodes.read_media(replacement.old, last, 1).await {
+
+        match self.nodes.read_media(replacement.old, last_offset, 1).await {
             Ok(_) => Ok(false),
             Err(MediaError::Gone) => Ok(true),
             // The stored file may return, so only what looks like a retry may replace it.

@@ -84,20 +84,20 @@ impl FeedService {
             return Box::pin(stream::unfold(self.router.events(after), next_feed_item));
         }
         self.relay.events(after, || {
-            let here: EventStream =
+            let local: EventStream =
                 Box::pin(stream::unfold(self.router.events(None), next_feed_item));
-            vec![here, peers::subscribe_to_peers(self.cluster.clone())]
+            vec![local, peers::subscribe_to_peers(self.cluster.clone())]
         })
     }
 }
 
 async fn next_feed_item(mut events: Events) -> Option<(FeedItem, Events)> {
-    let feed = match events.next().await {
+    let item = match events.next().await {
         Delivery::Event(event) => FeedItem::Event(event.as_ref().into()),
         Delivery::Lagged { next, .. } => FeedItem::Lagged { next },
         Delivery::Closed => return None,
     };
-    Some((feed, events))
+    Some((item, events))
 }
 
 /// Converts a fleet event for forwarding to another node.

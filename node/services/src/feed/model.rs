@@ -52,6 +52,7 @@ impl Event {
             changes::Change::Deleted { .. } => Change::Deleted,
             changes::Change::LeftScope => return None,
         };
+
         Some(Self {
             sequence,
             at: record.at.into(),
@@ -114,6 +115,7 @@ impl From<&FleetEvent> for Event {
             FleetEventKind::Quarantined => Change::Quarantined,
             FleetEventKind::Released => Change::Released,
         };
+
         Self {
             sequence: event.seq,
             mark: event.mark,

@@ -33,62 +33,66 @@ const GAP: FeedItem = FeedItem::Lagged { next: 0 };
 /// Serves a long poll from a peer.
 async fn poll_events(fleet: &LocalFleet, from: Option<u64>) -> EventBatch {
     let mut feed = fleet.events(from.map(|next| next.saturating_sub(1)));
-    let mut answer = EventBatch {
+    let mut batch = EventBatch {
         told: Vec::new(),
         next: feed.position(),
         has_gap: false,
     };
-    let mut patience = LONG_POLL_TIMEOUT;
-    while answer.told.len() < EVENTS_MAX {
-        match timeout(patience, feed.next()).await {
-            Ok(Delivery::Event(event)) => answer.told.push(to_forwarded_event(&event)),
+
+    let mut time_limit = LONG_POLL_TIMEOUT;
+    while batch.told.len() < EVENTS_MAX {
+        match timeout(time_limit, feed.next()).await {
+            Ok(Delivery::Event(event)) => batch.told.push(to_forwarded_event(&event)),
             Ok(Delivery::Lagged { .. }) => {
-                answer.has_gap = true;
+                batch.has_gap = true;
                 // A response that reports a gap contains only events after the gap.
-                answer.told.clear();
+                batch.told.clear();
             },
             Ok(Delivery::Closed) | Err(_) => break,
         }
-        answer.next = feed.position();
+        batch.next = feed.position();
         // Drain the available events without waiting for more.
-        patience = Duration::ZERO;
+        time_limit = Duration::ZERO;
     }
-    answer
+    batch
 }
 
 /// Streams the events of all peers, including those that join later.
 pub(super) fn subscribe_to_peers(cluster: ClusterService) -> EventStream {
     let (sender, receiver) = mpsc::channel(BUFFERED_EVENTS_MAX);
-    let mut listening = JoinSet::new();
-    listening.spawn(critical("feed_peers", listen(cluster, sender)));
+    let mut tasks = JoinSet::new();
+    tasks.spawn(critical("feed_peers", listen(cluster, sender)));
     // Dropping the stream aborts its tasks.
-    let state = (receiver, listening);
-    Box::pin(stream::unfold(state, async |(mut receiver, listening)| {
-        let feed = receiver.recv().await?;
-        Some((feed, (receiver, listening)))
+    let state = (receiver, tasks);
+    Box::pin(stream::unfold(state, async |(mut receiver, tasks)| {
+        let item = receiver.recv().await?;
+        Some((item, (receiver, tasks)))
     }))
 }
 
 async fn listen(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
     let mut changes = cluster.0.nodes.changes();
     let mut tasks = JoinSet::new();
-    let mut asked: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
+    let mut followers: BTreeMap<NodeId, AbortHandle> = BTreeMap::new();
     let mut is_late = false;
     let mut repairs = cluster.repair_count();
+
     loop {
         // A repair can undo changes that readers have seen.
         let previous = std::mem::replace(&mut repairs, cluster.repair_count());
         if previous != repairs && sender.send(GAP).await.is_err() {
             return;
         }
-        asked.retain(|_, task| !task.is_finished());
+
+        followers.retain(|_, task| !task.is_finished());
         for peer in cluster.0.nodes.peers() {
-            if peer.reach == Reachability::Connected && !asked.contains_key(&peer.node) {
+            if peer.reach == Reachability::Connected && !followers.contains_key(&peer.node) {
                 let task = follow(cluster.clone(), peer.node, is_late, sender.clone());
-                asked.insert(peer.node, tasks.spawn(critical("feed_follower", task)));
+                followers.insert(peer.node, tasks.spawn(critical("feed_follower", task)));
             }
         }
         is_late = true;
+
         if changes.changed().await.is_err() {
             return;
         }
@@ -106,8 +110,8 @@ async fn follow(
     let mut from = None;
     let mut is_failing = false;
     loop {
-        let answer = cluster.call(node, PollFeed { from }, RPC_TIMEOUT).await;
-        let Ok(answer) = answer else {
+        let response = cluster.call(node, PollFeed { from }, RPC_TIMEOUT).await;
+        let Ok(response) = response else {
             // The node may never return to report what it has lost.
             if !std::mem::replace(&mut is_failing, true) && sender.send(GAP).await.is_err() {
                 return;
@@ -119,17 +123,18 @@ async fn follow(
             sleep(RETRY_DELAY).await;
             continue;
         };
+
         let has_missed_start = from.is_none() && (is_late || is_failing);
-        from = Some(answer.next);
+        from = Some(response.next);
         is_failing = false;
 
-        let gap = (answer.has_gap || has_missed_start).then_some(GAP);
-        let events = answer
+        let gap = (response.has_gap || has_missed_start).then_some(GAP);
+        let events = response
             .told
             .into_iter()
             .filter_map(|event| event.into_event(0));
-        for feed in gap.into_iter().chain(events.map(FeedItem::Event)) {
-            if sender.send(feed).await.is_err() {
+        for item in gap.into_iter().chain(events.map(FeedItem::Event)) {
+            if sender.send(item).await.is_err() {
                 return;
             }
         }

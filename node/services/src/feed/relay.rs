@@ -147,18 +147,20 @@ impl Relay {
         ring.readers += 1;
         if ring.pump.as_ref().is_none_or(JoinHandle::is_finished) {
             ring.reset();
-            let (relay, sources) = (Arc::downgrade(self), sources());
+            let relay = Arc::downgrade(self);
+            let sources = sources();
             ring.pump = Some(tokio::spawn(critical("feed_relay", pump(relay, sources))));
         }
-        let position = after.map_or(ring.next, |seen| seen.saturating_add(1));
+        let position = after.map_or(ring.next, |sequence| sequence.saturating_add(1));
         drop(ring);
+
         let reader = Reader {
             latest: self.latest.subscribe(),
             relay: Arc::clone(self),
             position,
         };
         Box::pin(stream::unfold(reader, async |mut reader| {
-            reader.next().await.map(|feed| (feed, reader))
+            reader.next().await.map(|item| (item, reader))
         }))
     }
 
@@ -178,9 +180,9 @@ impl Relay {
         events
     }
 
-    fn publish(&self, feed: FeedItem) {
+    fn publish(&self, item: FeedItem) {
         let mut ring = self.ring.lock();
-        let next = match feed {
+        let next = match item {
             FeedItem::Event(mut event) => {
                 event.sequence = ring.next;
                 ring.push(Entry::Event(Box::new(event)))
@@ -197,19 +199,21 @@ impl Relay {
 }
 
 async fn pump(relay: Weak<Relay>, sources: Vec<EventStream>) {
-    let mut all = stream::select_all(sources);
+    let mut merged = stream::select_all(sources);
     let mut idle_since: Option<Instant> = None;
     loop {
         let next = tokio::select! {
-            next = all.next() => Some(next),
+            next = merged.next() => Some(next),
             () = sleep(LINGER / 4) => None,
         };
+
         let Some(relay) = relay.upgrade() else { return };
         match next {
-            Some(Some(feed)) => relay.publish(feed),
+            Some(Some(item)) => relay.publish(item),
             Some(None) => return,
             None => {},
         }
+
         if !relay.is_idle() {
             idle_since = None;
         } else if idle_since.get_or_insert_with(Instant::now).elapsed() >= LINGER {
@@ -228,8 +232,8 @@ impl Reader {
     async fn next(&mut self) -> Option<FeedItem> {
         loop {
             self.latest.borrow_and_update();
-            if let Some(feed) = self.ready() {
-                return Some(feed);
+            if let Some(item) = self.ready() {
+                return Some(item);
             }
             self.latest.changed().await.ok()?;
         }
@@ -248,6 +252,7 @@ impl Reader {
             self.position = next;
             return Some(FeedItem::Lagged { next });
         }
+
         let index = usize::try_from(self.position - first).unwrap_or(usize::MAX);
         let entry = ring.entries.get(index)?;
         self.position += 1;

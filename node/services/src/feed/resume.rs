@@ -73,11 +73,11 @@ struct ResumePoint {
 
 impl ResumePoint {
     /// Also accepts a sequence number or a cursor alone. Any other text causes a lag notice.
-    fn parse(id: &str, run: &str) -> Self {
+    fn parse(id: &str, run_id: &str) -> Self {
         let mut parts = id.split('.');
         Self {
             sequence: parts.next().and_then(|text| text.parse().ok()).unwrap_or(0),
-            is_local: parts.next().is_none_or(|text| text == run),
+            is_local: parts.next().is_none_or(|text| text == run_id),
             cursor: Cursor::parse(parts.next().unwrap_or(id)),
         }
     }
@@ -100,6 +100,7 @@ impl FeedService {
             let positions = heads.get(HEAD_CHECK_INTERVAL / 2).await;
             Some((positions, heads))
         });
+
         let mut reader = Reader {
             router: self.router.clone(),
             principal,
@@ -228,6 +229,7 @@ impl Reader {
             !matches!(event.change, Change::Presence { .. })
                 || replayed.is_none_or(|at| *at <= event.at.0)
         };
+
         if is_next {
             self.sent_sequence = event.sequence;
             self.push(FeedItem::Event(event), false);
@@ -279,15 +281,16 @@ impl Reader {
             let position = self.cursor.get(shard);
             let state = self.shards.entry(shard).or_default();
             let previous = std::mem::replace(&mut state.head, head);
+
             // A commit with an unknown outcome holds the cursor back, and only a replay moves it.
-            let seen = if self.options.is_resumable {
+            let seen_offset = if self.options.is_resumable {
                 position.offset
             } else {
                 position.offset.max(state.highest)
             };
             if !position.is_known() {
                 self.cursor.set(shard, previous);
-            } else if position.tag != head.tag || seen < previous.offset {
+            } else if position.tag != head.tag || seen_offset < previous.offset {
                 self.schedule_replay(shard);
             }
         }
@@ -401,6 +404,7 @@ impl Reader {
         {
             return;
         }
+
         let id = self.id();
         self.ready.push_back(Frame {
             id,

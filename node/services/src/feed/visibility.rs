@@ -26,34 +26,39 @@ enum DeviceVisibility {
 /// Keeps the events that the reader may see when they arrive. An event that cannot be checked becomes a gap.
 pub fn filter_visible(
     feed: impl Stream<Item = Frame> + Send,
-    reader: StreamPrincipal,
+    principal: StreamPrincipal,
     services: Arc<Services>,
 ) -> impl Stream<Item = Frame> + Send {
-    let judged =
-        feed.map(move |next| check_visibility(next, reader.clone(), Arc::clone(&services)));
+    let checks =
+        feed.map(move |frame| check_visibility(frame, principal.clone(), Arc::clone(&services)));
     let mut seen = BTreeSet::new();
-    judged
+    checks
         .buffered(LOOKUP_CONCURRENCY)
-        .filter_map(move |(mut next, known)| {
+        .filter_map(move |(mut frame, visibility)| {
             if let (Some(FeedItem::Event(event)), Some(DeviceVisibility::Unknown)) =
-                (&next.item, &known)
+                (&frame.item, &visibility)
             {
-                next.item = Some(FeedItem::Lagged {
+                frame.item = Some(FeedItem::Lagged {
                     next: event.sequence + 1,
                 });
             }
-            let is_shown = match (&next.item, known) {
+
+            let is_visible = match (&frame.item, visibility) {
                 (None | Some(FeedItem::Lagged { .. }), _) | (_, None) => true,
-                (Some(FeedItem::Event(event)), Some(known)) => {
-                    track_visibility(&mut seen, event, &known)
+                (Some(FeedItem::Event(event)), Some(visibility)) => {
+                    track_visibility(&mut seen, event, &visibility)
                 },
             };
-            future::ready(is_shown.then_some(next))
+            future::ready(is_visible.then_some(frame))
         })
 }
 
-fn track_visibility(seen: &mut BTreeSet<String>, event: &Event, known: &DeviceVisibility) -> bool {
-    match known {
+fn track_visibility(
+    seen: &mut BTreeSet<String>,
+    event: &Event,
+    visibility: &DeviceVisibility,
+) -> bool {
+    match visibility {
         DeviceVisibility::Visible => {
             if seen.len() == SEEN_MAX {
                 seen.clear();
@@ -72,14 +77,15 @@ fn track_visibility(seen: &mut BTreeSet<String>, event: &Event, known: &DeviceVi
 
 /// Looks up the event's device if the reader has a device scope.
 async fn check_visibility(
-    next: Frame,
-    reader: StreamPrincipal,
+    frame: Frame,
+    principal: StreamPrincipal,
     services: Arc<Services>,
 ) -> (Frame, Option<DeviceVisibility>) {
-    let (Some(FeedItem::Event(event)), false) = (&next.item, next.is_replayed) else {
-        return (next, None);
+    let (Some(FeedItem::Event(event)), false) = (&frame.item, frame.is_replayed) else {
+        return (frame, None);
     };
-    let scope = reader.read_scope(match event.change {
+
+    let scope = principal.read_scope(match event.change {
         Change::Shadow { .. } => Area::Shadows,
         Change::Expiring { .. } => Area::Certificates,
         Change::Presence { .. }
@@ -91,12 +97,13 @@ async fn check_visibility(
         | Change::Released => Area::Devices,
     });
     if scope.is_unrestricted() {
-        return (next, None);
+        return (frame, None);
     }
     if scope.is_empty() {
-        return (next, Some(DeviceVisibility::Hidden));
+        return (frame, Some(DeviceVisibility::Hidden));
     }
-    let known = match DeviceId::parse(&event.client) {
+
+    let visibility = match DeviceId::parse(&event.client) {
         Ok(device) => match services.devices.get(&device).await {
             Ok(Some(device)) if scope.contains(&device) => DeviceVisibility::Visible,
             Ok(None) => DeviceVisibility::Gone,
@@ -105,5 +112,5 @@ async fn check_visibility(
         },
         Err(_) => DeviceVisibility::Hidden,
     };
-    (next, Some(known))
+    (frame, Some(visibility))
 }

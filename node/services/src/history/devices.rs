@@ -70,7 +70,7 @@ impl StoredDevices {
         &mut self,
         reader: &mut HistoryReader<'_>,
     ) -> Result<Vec<String>, ServiceError> {
-        let mut all = QueryResult::default();
+        let mut merged = QueryResult::default();
         let mut unread = std::mem::take(&mut self.ranges);
         while let Some(range) = unread.pop() {
             let query = Query::Devices {
@@ -78,14 +78,15 @@ impl StoredDevices {
                 after: self.after.clone(),
                 limit: PAGE,
             };
+
             if let Some(result) = reader.try_query(query.clone()).await? {
-                all.merge(result, &query);
+                merged.merge(result, &query);
                 self.ranges.push(range);
             } else {
                 unread.extend(halves(range).ok_or_else(too_large)?);
             }
         }
-        Ok(all.into_devices())
+        Ok(merged.into_devices())
     }
 }
 

@@ -22,37 +22,46 @@ impl HistoryHandover {
     pub(crate) async fn run(
         &mut self,
         cluster: &ClusterService,
-        heir: NodeId,
+        successor: NodeId,
     ) -> Result<bool, String> {
         let manifests = read_manifests(cluster).await?;
         let mut unsent = Vec::new();
         for (origin, manifest) in &manifests {
-            let sent = self.0.entry((heir, *origin)).or_default();
+            let sent = self.0.entry((successor, *origin)).or_default();
             sent.retain(|path, version| manifest.get(path) == Some(version));
             let files = manifest
                 .iter()
                 .filter(|(path, _)| !sent.contains_key(*path));
             unsent.extend(files.map(|(path, version)| (*origin, path.clone(), *version)));
         }
+
         let mut bytes_left = unsent.iter().map(|(.., (bytes, _))| bytes).sum();
         for (origin, path, version) in unsent {
-            send_file(cluster, heir, (origin, &path, version.0), &mut bytes_left).await?;
+            send_file(
+                cluster,
+                successor,
+                (origin, &path, version.0),
+                &mut bytes_left,
+            )
+            .await?;
             self.0
-                .entry((heir, origin))
+                .entry((successor, origin))
                 .or_default()
                 .insert(path, version);
         }
+
         if read_manifests(cluster).await? != manifests {
             return Ok(false);
         }
+
         for (origin, manifest) in manifests {
             let files = manifest.into_iter().map(|(path, (bytes, _))| (path, bytes));
             let request = SealCopy {
                 origin,
                 files: files.collect(),
             };
-            if let Err(error) = cluster.call(heir, request, RPC_TIMEOUT).await {
-                self.0.remove(&(heir, origin));
+            if let Err(error) = cluster.call(successor, request, RPC_TIMEOUT).await {
+                self.0.remove(&(successor, origin));
                 return Err(error);
             }
         }
@@ -62,16 +71,15 @@ impl HistoryHandover {
 
 /// Lists the files of each history, after its queued records and its due maintenance are written.
 async fn read_manifests(cluster: &ClusterService) -> Result<BTreeMap<NodeId, Manifest>, String> {
-    let (history, me, map) = (
-        &cluster.0.history,
-        cluster.0.nodes.me(),
-        cluster.0.control_plane.map(),
-    );
-    let Some(own) = history.store.clone() else {
+    let history = &cluster.0.history;
+    let me = cluster.0.nodes.me();
+    let map = cluster.0.control_plane.map();
+    let Some(own_store) = history.store.clone() else {
         return Ok(BTreeMap::new());
     };
+
     let read = history.with_inherited(move |inherited| {
-        own.settle();
+        own_store.settle();
         let mut manifests = BTreeMap::from([(me, inherited.manifest(None)?)]);
         for origin in map.departures.keys() {
             if map.history_holder(*origin) == Some(me) {
@@ -88,18 +96,19 @@ async fn read_manifests(cluster: &ClusterService) -> Result<BTreeMap<NodeId, Man
 
 async fn send_file(
     cluster: &ClusterService,
-    heir: NodeId,
+    successor: NodeId,
     (origin, path, bytes): (NodeId, &str, u64),
     bytes_left: &mut u64,
 ) -> Result<(), String> {
     let store = cluster.store_of(origin);
     let mut offset = 0;
     while offset < bytes {
-        let (name, length) = (path.to_owned(), CHUNK_BYTES.min(bytes - offset));
+        let name = path.to_owned();
+        let length = CHUNK_BYTES.min(bytes - offset);
         let chunk = cluster
             .0
             .history
-            .with_inherited(move |all| all.read(store, &name, offset, length));
+            .with_inherited(move |stores| stores.read(store, &name, offset, length));
         let request = WriteCopy {
             origin,
             path: path.to_owned(),
@@ -107,14 +116,14 @@ async fn send_file(
             chunk: chunk.await?.into(),
             bytes_left: *bytes_left,
         };
-        cluster.call(heir, request, RPC_TIMEOUT).await?;
+        cluster.call(successor, request, RPC_TIMEOUT).await?;
+
         offset += length;
         *bytes_left -= length;
-        let left = bytes_left.div_ceil(1 << 20);
-        cluster
-            .0
-            .handover
-            .report(format!("history moves to node {heir}: {left} MiB left"));
+        let mib_left = bytes_left.div_ceil(1 << 20);
+        cluster.0.handover.report(format!(
+            "history moves to node {successor}: {mib_left} MiB left"
+        ));
     }
     Ok(())
 }

@@ -60,9 +60,9 @@ impl LocalHistory {
     ) -> Result<T, String> {
         let inherited = self.inherited.clone();
         let inherited = inherited.ok_or("history is disabled on that node")?;
-        let done = spawn_blocking(move || work(&inherited)).await;
-        let done = done.unwrap_or_else(|panic| Err(panic.into()));
-        done.map_err(|error| error.to_string())
+        let result = spawn_blocking(move || work(&inherited)).await;
+        let result = result.unwrap_or_else(|panic| Err(panic.into()));
+        result.map_err(|error| error.to_string())
     }
 }
 
@@ -90,7 +90,11 @@ impl ClusterService {
             return Ok(None);
         }
         match self.store_of(origin) {
-            Some(origin) => history.with_inherited(move |all| all.open(origin)).await,
+            Some(origin) => {
+                history
+                    .with_inherited(move |stores| stores.open(origin))
+                    .await
+            },
             None => Ok(history.store.clone()),
         }
     }
@@ -109,6 +113,7 @@ impl ClusterService {
                 holders.entry(holder).or_default().push(*origin);
             }
         }
+
         let calls = holders.into_iter().map(|(holder, origins)| async move {
             let request = QueryInherited {
                 origins,
@@ -123,13 +128,15 @@ impl ClusterService {
     /// Starts the inherited stores, so that their retention runs. Deletes those that are empty, and
     /// the copies that a canceled or redirected handover left behind.
     pub(crate) async fn maintain_inherited(&self) -> TaskResult {
-        let (history, map) = (&self.0.history, self.0.control_plane.map());
+        let history = &self.0.history;
+        let map = self.0.control_plane.map();
         if history.inherited.is_none() {
             return Ok(Next::Scheduled);
         }
+
         let origins = history.with_inherited(Inherited::origins).await;
         for origin in origins.map_err(TaskError::Failed)? {
-            let is_mine = match map.history_holder(NodeId(origin)) {
+            let is_holder = match map.history_holder(NodeId(origin)) {
                 Some(holder) if holder == self.0.nodes.me() => true,
                 // The local map may be outdated, so the holder itself must confirm that it stays.
                 Some(holder) => match self.call(holder, GetHandover, STATUS_TIMEOUT).await {
@@ -138,13 +145,14 @@ impl ClusterService {
                 },
                 None => false,
             };
-            let maintained = history.with_inherited(move |inherited| {
-                if is_mine && !inherited.manifest(Some(origin))?.is_empty() {
+
+            let maintenance = history.with_inherited(move |inherited| {
+                if is_holder && !inherited.manifest(Some(origin))?.is_empty() {
                     return inherited.open(origin).map(drop);
                 }
                 inherited.delete(origin)
             });
-            maintained.await.map_err(TaskError::Failed)?;
+            maintenance.await.map_err(TaskError::Failed)?;
         }
         Ok(Next::Scheduled)
     }
@@ -182,17 +190,19 @@ impl NodeRpc for QueryInherited {
         if history.inherited.is_none() {
             return Ok(Box::default());
         }
+
         let permit = Arc::clone(&history.readers).acquire_owned().await;
         let result = history.with_inherited(move |inherited| {
-            let (_permit, mut all) = (permit, Box::<QueryResult>::default());
+            let _permit = permit;
+            let mut merged = Box::<QueryResult>::default();
             for origin in self.origins {
                 if let Some(store) = inherited.open(origin.0)? {
                     let result = store.query(&self.query);
                     let starting = || io::Error::other("an inherited history is starting");
-                    all.merge(result.ok_or_else(starting)?, &self.query);
+                    merged.merge(result.ok_or_else(starting)?, &self.query);
                 }
             }
-            Ok(all)
+            Ok(merged)
         });
         result.await
     }
@@ -213,11 +223,11 @@ impl NodeRpc for WriteCopy {
     type Reply = ();
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
-        let written = cluster.0.history.with_inherited(move |inherited| {
+        let write = cluster.0.history.with_inherited(move |inherited| {
             inherited.check_space(self.bytes_left)?;
             inherited.write(self.origin.0, &self.path, self.offset, &self.chunk)
         });
-        written.await
+        write.await
     }
 }
 
@@ -238,7 +248,7 @@ impl NodeRpc for SealCopy {
             return Ok(());
         }
         history
-            .with_inherited(move |all| all.seal(self.origin.0, &self.files))
+            .with_inherited(move |stores| stores.seal(self.origin.0, &self.files))
             .await
     }
 }

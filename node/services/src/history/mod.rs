@@ -69,26 +69,29 @@ impl LocalHistory {
         fleet: &LocalFleet,
         clock: &Arc<dyn Clock>,
     ) -> io::Result<Self> {
-        let (mut inherited, mut archive) = (None, None);
+        let mut inherited = None;
+        let mut archive = None;
         let store = settings.map(|settings| {
-            let history = settings.store;
-            let machine = SystemEnvironment {
+            let config = settings.store;
+            let environment = SystemEnvironment {
                 clock: Arc::clone(clock),
                 erasures: Arc::clone(fleet.erasures()),
                 // The directory may be a symlink to another disk, or may not exist yet.
                 probes: [
-                    file_system_probe(&history.folder),
+                    file_system_probe(&config.folder),
                     file_system_probe(data_dir),
                 ],
             };
-            let others = Inherited::new(history.clone(), Arc::new(machine));
-            let others = inherited.insert(Arc::new(others));
+
+            let stores = Inherited::new(config.clone(), Arc::new(environment));
+            let stores = inherited.insert(Arc::new(stores));
             archive = settings
                 .archive
-                .map(|bucket| Arc::new(Archive::new(bucket, Arc::clone(others))));
-            History::start(history, others.environment()).map(Arc::new)
+                .map(|bucket| Arc::new(Archive::new(bucket, Arc::clone(stores))));
+            History::start(config, stores.environment()).map(Arc::new)
         });
         let store = store.transpose()?;
+
         if let Some(store) = &store {
             let recorder = Arc::new(Recorder::new(Arc::clone(store), clickhouse.clone()));
             fleet.record_to(Arc::clone(&recorder) as _);
@@ -105,6 +108,7 @@ impl LocalHistory {
             archive: archive.is_some(),
             clickhouse: clickhouse.is_some(),
         };
+
         Ok(Self {
             store,
             inherited,
@@ -144,12 +148,12 @@ impl LocalHistory {
             return Some(QueryResult::default());
         };
         let permit = Arc::clone(&self.readers).acquire_owned().await.ok()?;
-        let answer = spawn_blocking(move || {
+        let task = spawn_blocking(move || {
             // Hold the permit until the query finishes, even if the caller cancels.
             let _permit = permit;
             store.query(&query)
         });
-        answer.await.ok()?
+        task.await.ok()?
     }
 
     /// Flushes pending data, with a timeout so that a stalled disk cannot block shutdown.
@@ -158,8 +162,8 @@ impl LocalHistory {
             clickhouse.writer.stop().await;
         }
         let Some(store) = self.store else { return };
-        let stopped = spawn_blocking(move || store.stop());
-        if timeout(SHUTDOWN_TIMEOUT, stopped).await.is_err() {
+        let task = spawn_blocking(move || store.stop());
+        if timeout(SHUTDOWN_TIMEOUT, task).await.is_err() {
             tracing::warn!("timed out writing the history: the most recent data may be missing");
         }
     }

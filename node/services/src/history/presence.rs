@@ -30,25 +30,28 @@ pub async fn changed_since(
     services: &Services,
     at: Timestamp,
 ) -> Result<PastPresence, ServiceError> {
-    let (mut inquiry, mut changed) = (HistoryReader::new(services), BTreeMap::new());
-    let mut shares = vec![KeyRange::ALL];
-    while let Some(share) = shares.pop() {
+    let mut reader = HistoryReader::new(services);
+    let mut changed = BTreeMap::new();
+    let mut key_ranges = vec![KeyRange::ALL];
+    while let Some(key_range) = key_ranges.pop() {
         let query = Query::FirstChanges {
-            devices: Devices::Share(share),
+            devices: Devices::Share(key_range),
             after: at,
         };
-        let Some(answer) = inquiry.try_query(query).await? else {
-            shares.extend(share.halves().ok_or_else(too_large)?);
+        let Some(result) = reader.try_query(query).await? else {
+            key_ranges.extend(key_range.halves().ok_or_else(too_large)?);
             continue;
         };
+
         let state = |change: FirstChange| {
             let before = change.before.filter(|before| before.since <= at);
             Some(before.filter(|_| !change.is_deleted)?.state)
         };
-        let firsts = answer.first_changes.into_iter();
-        changed.extend(firsts.map(|(id, change)| (id, state(change))));
+        let first_changes = result.first_changes.into_iter();
+        changed.extend(first_changes.map(|(id, change)| (id, state(change))));
     }
-    let missing = inquiry.gaps.missing_nodes.union(&inquiry.gaps.lost_nodes);
+
+    let missing = reader.gaps.missing_nodes.union(&reader.gaps.lost_nodes);
     let missing = missing.copied().map(NodeId);
     Ok(PastPresence {
         changed,

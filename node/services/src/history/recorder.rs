@@ -116,17 +116,19 @@ impl Observer for Recorder {
     ) {
         // Skip apps, whose client IDs change all the time.
         let is_device = |record: &&DeviceRecord| record.kind == device::Kind::Device;
-        let (before, after) = (before.filter(is_device), after.filter(is_device));
+        let before = before.filter(is_device);
+        let after = after.filter(is_device);
         let presence = |record: &DeviceRecord| (record.presence, record.reason, record.epoch);
-        let keep = |event: Event| self.record_event(client, now, &event);
+        let emit = |event: Event| self.record_event(client, now, &event);
+
         if before.map(presence) != after.map(presence) {
-            keep(Event::Presence {
+            emit(Event::Presence {
                 before: before.map(PresenceSnapshot::from),
                 after: after.map(PresenceSnapshot::from),
             });
         }
         if let (Some(before), Some(after)) = (before, after) {
-            emit_record_changes(before, after, keep);
+            emit_record_changes(before, after, emit);
         }
     }
 
@@ -149,10 +151,10 @@ impl Observer for Recorder {
                 status,
                 reason,
             } => {
-                let what = if *is_rollout { "rollout" } else { "command" };
-                let why = reason.as_ref().map(|reason| format!(" ({reason})"));
+                let label = if *is_rollout { "rollout" } else { "command" };
+                let suffix = reason.as_ref().map(|reason| format!(" ({reason})"));
                 let title = command.as_ref().unwrap_or(name);
-                let summary = format!("{what} {title}: {status}{}", why.unwrap_or_default());
+                let summary = format!("{label} {title}: {status}{}", suffix.unwrap_or_default());
                 let details = json!({ "name": name, "is_rollout": is_rollout, "status": status, "reason": reason });
                 build_note(Kind::Execution, &summary, &details)
             },
@@ -175,38 +177,44 @@ impl Observer for Recorder {
             | FleetEventKind::Shadow { .. }
             | FleetEventKind::Expiring { .. } => return,
         };
+
         self.record_event(client, at, &event);
     }
 }
 
 /// Emits timeline entries for record changes other than presence.
-fn emit_record_changes(before: &DeviceRecord, after: &DeviceRecord, keep: impl Fn(Event)) {
+fn emit_record_changes(before: &DeviceRecord, after: &DeviceRecord, emit: impl Fn(Event)) {
     if before.revision != after.revision {
         let details = json!({ "revision": after.revision });
-        keep(build_note(Kind::Registry, "attributes changed", &details));
+        emit(build_note(Kind::Registry, "attributes changed", &details));
     }
-    let (known, issued) = (&before.attributes.derived, &after.attributes.derived);
+
+    let old_derived = &before.attributes.derived;
+    let issued = &after.attributes.derived;
     let issued = issued.issued.keys();
-    for version in issued.filter(|version| !known.issued.contains_key(version)) {
+    for version in issued.filter(|version| !old_derived.issued.contains_key(version)) {
         let summary = format!("told to run configuration {version}");
         let details = json!({ "desired": version.to_string() });
-        keep(build_note(Kind::Configuration, &summary, &details));
+        emit(build_note(Kind::Configuration, &summary, &details));
     }
+
     if before.config_version != after.config_version {
         let name = |number| Version::from_number(number).map(|version| version.to_string());
-        let (previous, running) = (name(before.config_version), name(after.config_version));
+        let previous = name(before.config_version);
+        let running = name(after.config_version);
         let summary = match &running {
             Some(version) => format!("runs configuration {version}"),
             None => "runs no known configuration".to_owned(),
         };
         let details = json!({ "running": running, "previous": previous });
-        keep(build_note(Kind::Configuration, &summary, &details));
+        emit(build_note(Kind::Configuration, &summary, &details));
     }
+
     if let Some(error) = &after.last_error
         && before.last_error.as_ref() != Some(error)
     {
         let details = json!({ "message": error.message });
-        keep(build_note(Kind::Error, &error.message, &details));
+        emit(build_note(Kind::Error, &error.message, &details));
     }
 }
 

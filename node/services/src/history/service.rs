@@ -52,9 +52,9 @@ pub struct Gathered {
 }
 
 impl Gathered {
-    fn add(&mut self, node: NodeId, answer: QueryResult, query: &Query) {
-        self.damaged.extend(answer.is_damaged.then_some(node));
-        self.answer.merge(answer, query);
+    fn add(&mut self, node: NodeId, result: QueryResult, query: &Query) {
+        self.damaged.extend(result.is_damaged.then_some(node));
+        self.answer.merge(result, query);
     }
 }
 
@@ -81,12 +81,14 @@ impl<'a> HistoryReader<'a> {
             Box::pin(self.services.history.erasures.load()).await?;
             self.has_loaded_erasures = true;
         }
+
         let mut gathered = self.services.history.query_loaded(query).await?;
         self.gaps.truncated |= is_series && gathered.answer.cut.take().is_some();
-        let numbers = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
-        self.gaps.missing_nodes.extend(numbers(gathered.missing));
-        self.gaps.damaged_nodes.extend(numbers(gathered.damaged));
-        self.gaps.lost_nodes.extend(numbers(gathered.lost));
+        let to_ids = |nodes: BTreeSet<NodeId>| nodes.into_iter().map(|node| node.0);
+        self.gaps.missing_nodes.extend(to_ids(gathered.missing));
+        self.gaps.damaged_nodes.extend(to_ids(gathered.damaged));
+        self.gaps.lost_nodes.extend(to_ids(gathered.lost));
+
         match gathered.answer.exceeded {
             None => Ok(Some(gathered.answer)),
             Some(LimitExceeded::Size) => Ok(None),
@@ -187,14 +189,15 @@ impl HistoryService {
         Box::pin(async move {
             Box::pin(self.erasures.restrict(&mut query)).await?;
             // The nodes go first. Otherwise, a spool that drains between the two reads would hide a gap.
-            let mut all = Box::pin(self.gather_history(&query)).await;
+            let mut gathered = Box::pin(self.gather_history(&query)).await;
+
             if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
                 match clickhouse.query(&query).await {
                     Ok(result) => {
-                        let mut result = result.without_copies_in(&all.answer);
+                        let mut result = result.without_copies_in(&gathered.answer);
                         let read_both = |part: Query| self.query_backends(part);
                         let correction =
-                            subtract_copies(&query, &all.answer, &mut result, &read_both);
+                            subtract_copies(&query, &gathered.answer, &mut result, &read_both);
                         if timeout(OVERLAP_TIMEOUT, Box::pin(correction))
                             .await
                             .is_err()
@@ -203,19 +206,22 @@ impl HistoryService {
                                 "timed out comparing the history backends: an aggregate may count a retried report twice"
                             );
                         }
-                        all.answer.merge(result, &query);
+                        gathered.answer.merge(result, &query);
                         // The node with the original may have missed the first query.
-                        all.answer.buckets.retain(|bucket| bucket.summary.count > 0);
+                        gathered
+                            .answer
+                            .buckets
+                            .retain(|bucket| bucket.summary.count > 0);
                     },
                     Err(error) if clickhouse.is_recording() => return Err(unavailable(&error)),
                     // The embedded backend must work during an outage.
                     Err(error) => {
                         tracing::debug!(%error, "a history query omits ClickHouse");
-                        all.missing.insert(self.cluster.0.nodes.me());
+                        gathered.missing.insert(self.cluster.0.nodes.me());
                     },
                 }
             }
-            Ok(all)
+            Ok(gathered)
         })
     }
 
@@ -253,31 +259,31 @@ impl HistoryService {
     }
 
     async fn gather_history(&self, query: &Query) -> Gathered {
-        let (me, map) = (
-            self.cluster.0.nodes.me(),
-            self.cluster.0.control_plane.map(),
-        );
+        let me = self.cluster.0.nodes.me();
+        let map = self.cluster.0.control_plane.map();
         // A gateway-only node has no history, so it does not count as missing.
         let has_history = |node: &NodeId| {
-            let known = map.nodes.get(node);
-            known.is_none_or(|known| known.is_member() && known.profile.roles.shards)
+            let entry = map.nodes.get(node);
+            entry.is_none_or(|entry| entry.is_member() && entry.profile.roles.shards)
         };
         let peers = self.cluster.peer_ids().into_iter();
-        let own = Some(me).filter(|me| !map.is_removed(*me));
-        let nodes = peers.filter(has_history).chain(own).collect();
+        let local = Some(me).filter(|me| !map.is_removed(*me));
+        let nodes = peers.filter(has_history).chain(local).collect();
+
         let replies = self.query_nodes(nodes, query);
         let inherited = self.cluster.query_inherited(&map, query, RPC_TIMEOUT);
         let (mut replies, inherited) = join(replies, inherited).await;
 
         let from = self.earliest_time(query);
-        let mut all = Gathered::default();
-        all.lost.extend(map.lost_histories(from));
+        let mut gathered = Gathered::default();
+        gathered.lost.extend(map.lost_histories(from));
         // The origins of the histories that no node has read.
-        let mut unread = all.lost.clone();
+        let mut unread = gathered.lost.clone();
         unread.extend(&replies.missing);
-        for (holder, answer) in inherited {
-            if let Some(answer) = answer {
-                replies.by_node.push((holder, answer.into()));
+
+        for (holder, result) in inherited {
+            if let Some(result) = result {
+                replies.by_node.push((holder, result.into()));
             } else {
                 replies.missing.push(holder);
                 let origins = map.departures.keys();
@@ -285,13 +291,13 @@ impl HistoryService {
                     .extend(origins.filter(|origin| map.history_holder(**origin) == Some(holder)));
             }
         }
-        all.missing.extend(replies.missing);
+        gathered.missing.extend(replies.missing);
 
         if self.cluster.0.history.clickhouse().is_some() {
             self.retain_with_local_data(&mut unread, &map, from).await;
-            all.lost.retain(|node| unread.contains(node));
+            gathered.lost.retain(|node| unread.contains(node));
             let holders = unread.iter().filter_map(|node| map.history_holder(*node));
-            all.missing = holders.collect();
+            gathered.missing = holders.collect();
         }
 
         // All nodes choose the same reader, so that only one of them downloads a file.
@@ -302,24 +308,27 @@ impl HistoryService {
             .find(has_history);
         // Timeline pagination needs the same order on every node.
         for (node, reply) in replies.by_node {
-            all.missing.extend(reply.has_backlog.then_some(node));
-            all.add(node, *reply.embedded, query);
+            gathered.missing.extend(reply.has_backlog.then_some(node));
+            gathered.add(node, *reply.embedded, query);
         }
+
         if let Some(reader) = reader {
-            self.add_archives(&mut all, reader, unread, query).await;
+            self.add_archives(&mut gathered, reader, unread, query)
+                .await;
         }
-        Box::pin(self.add_restore_gaps(&mut all, query)).await;
-        all
+        Box::pin(self.add_restore_gaps(&mut gathered, query)).await;
+        gathered
     }
 
-    async fn add_restore_gaps(&self, all: &mut Gathered, query: &Query) {
+    async fn add_restore_gaps(&self, gathered: &mut Gathered, query: &Query) {
         let Some(gaps) = self.restore_gaps.get().await else {
             // The result must not look complete.
-            if all.missing.is_empty() {
-                all.missing.insert(self.cluster.0.nodes.me());
+            if gathered.missing.is_empty() {
+                gathered.missing.insert(self.cluster.0.nodes.me());
             }
             return;
         };
+
         let from = self.earliest_time(query);
         let to = match query {
             Query::Samples { range, .. }
@@ -329,15 +338,16 @@ impl HistoryService {
             // Their results also depend on later changes.
             Query::Outages { .. } | Query::FirstChanges { .. } => None,
         };
+
         let overlapping = gaps
             .iter()
             .filter(|gap| from < gap.to && to.is_none_or(|to| gap.from < to));
-        all.lost.extend(overlapping.map(|gap| gap.node));
+        gathered.lost.extend(overlapping.map(|gap| gap.node));
     }
 
     async fn add_archives(
         &self,
-        all: &mut Gathered,
+        gathered: &mut Gathered,
         reader: NodeId,
         origins: BTreeSet<NodeId>,
         query: &Query,
@@ -351,12 +361,13 @@ impl HistoryService {
                 .call_nodes(vec![reader], request, ARCHIVE_TIMEOUT)
         });
         let replies = join_all(calls.collect::<Vec<_>>()).await;
+
         for (origin, reply) in origins.into_iter().zip(replies) {
             match reply.into_values().next() {
-                Some(Some(answer)) => all.add(origin, *answer, query),
+                Some(Some(result)) => gathered.add(origin, *result, query),
                 Some(None) => {},
                 // A retry can return more data, although the node is lost.
-                None => all.missing.extend(all.lost.get(&origin)),
+                None => gathered.missing.extend(gathered.lost.get(&origin)),
             }
         }
     }
@@ -364,19 +375,32 @@ impl HistoryService {
     /// Returns the start of the query's time range, or of the retention period if that is later.
     fn earliest_time(&self, query: &Query) -> Timestamp {
         let local = &self.cluster.0;
-        let config = local.history.inherited.as_ref().map(|all| all.config());
-        let (from, keep) = match query {
-            Query::Samples { range, .. } => (range.from, config.map(|it| it.keep_raw)),
-            Query::Series { range, .. } | Query::Devices { range, .. } => {
-                (range.from, config.map(|it| it.keep_hourly.max(it.keep_raw)))
+        let config = local
+            .history
+            .inherited
+            .as_ref()
+            .map(|stores| stores.config());
+        let (from, retention) = match query {
+            Query::Samples { range, .. } => {
+                (range.from, config.map(|store_config| store_config.keep_raw))
             },
-            Query::Timeline { range, .. } | Query::Outages { range, .. } => {
-                (range.from, config.map(|it| it.keep_events))
+            Query::Series { range, .. } | Query::Devices { range, .. } => (
+                range.from,
+                config.map(|store_config| store_config.keep_hourly.max(store_config.keep_raw)),
+            ),
+            Query::Timeline { range, .. } | Query::Outages { range, .. } => (
+                range.from,
+                config.map(|store_config| store_config.keep_events),
+            ),
+            Query::FirstChanges { after, .. } => {
+                (*after, config.map(|store_config| store_config.keep_events))
             },
-            Query::FirstChanges { after, .. } => (*after, config.map(|it| it.keep_events)),
         };
-        let keep = keep.and_then(|keep| u64::try_from(keep.as_millis()).ok());
-        let oldest = keep.map_or(0, |keep| local.clock.shared().millis().saturating_sub(keep));
+
+        let retention = retention.and_then(|retention| u64::try_from(retention.as_millis()).ok());
+        let oldest = retention.map_or(0, |retention| {
+            local.clock.shared().millis().saturating_sub(retention)
+        });
         from.max(Timestamp::from_millis(oldest))
     }
 }

@@ -54,6 +54,7 @@ impl From<&Certificate> for Attachment {
         if policies.is_empty() && !row.policies.is_empty() {
             policies.push(Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name"));
         }
+
         Self {
             id: row.id,
             revision: row.revision,
@@ -89,8 +90,8 @@ impl AttachedPolicies {
             return shared;
         };
         let inline = documents.iter().map(|document| Policy::parse(document));
-        let all: Result<Vec<_>, _> = inline.chain([Ok(shared)]).collect();
-        Policy::merge(all.unwrap_or_default())
+        let policies: Result<Vec<_>, _> = inline.chain([Ok(shared)]).collect();
+        Policy::merge(policies.unwrap_or_default())
     }
 }
 
@@ -119,55 +120,58 @@ impl CachedAttachment {
 impl AttachedPolicyCache {
     /// Returns the cached policies of a certificate.
     pub(super) fn get(&self, id: &CertificateId) -> Option<AttachedPolicies> {
-        let all = self.0.read();
-        all.get(id).map(|known| known.policies.clone())
+        let cache = self.0.read();
+        cache.get(id).map(|entry| entry.policies.clone())
     }
 
     /// Returns the cached policies if they were refreshed in the last few minutes.
     fn get_fresh(&self, id: &CertificateId) -> Option<AttachedPolicies> {
-        let all = self.0.read();
-        let known = all.get(id).filter(|known| known.looks > 0);
-        known.map(|known| known.policies.clone())
+        let cache = self.0.read();
+        let entry = cache.get(id).filter(|entry| entry.looks > 0);
+        entry.map(|entry| entry.policies.clone())
     }
 
     /// Caches an attachment unless a newer one is cached. Returns the effective policies.
-    fn insert_if_newer(&self, attachment: Attachment, is_told: bool) -> AttachedPolicies {
-        let mut all = self.0.write();
-        if let Some(known) = all.get_mut(&attachment.id)
-            && !known.is_older_than(&attachment)
+    fn insert_if_newer(&self, attachment: Attachment, is_notified: bool) -> AttachedPolicies {
+        let mut cache = self.0.write();
+        if let Some(entry) = cache.get_mut(&attachment.id)
+            && !entry.is_older_than(&attachment)
         {
-            known.looks = SWEEPS_BEFORE_EVICTION;
-            return known.policies.clone();
+            entry.looks = SWEEPS_BEFORE_EVICTION;
+            return entry.policies.clone();
         }
+
         let id = attachment.id;
         let revision = attachment.revision;
         let changed_at = attachment.changed_at;
         let policies = AttachedPolicies::from(attachment);
-        let known = CachedAttachment {
+        let entry = CachedAttachment {
             revision,
             changed_at,
             policies: policies.clone(),
-            is_told,
+            is_told: is_notified,
             looks: SWEEPS_BEFORE_EVICTION,
         };
-        all.insert(id, known);
+        cache.insert(id, entry);
         policies
     }
 
     /// Returns `true` if the certificate's policies changed recently.
     fn is_recently_changed(&self, id: &CertificateId) -> bool {
-        let all = self.0.read();
-        all.get(id)
-            .is_some_and(|known| known.is_told && known.looks > 0)
+        let cache = self.0.read();
+        cache
+            .get(id)
+            .is_some_and(|entry| entry.is_told && entry.looks > 0)
     }
 
     /// Evicts the entries that no connection uses. `each` visits the principals of all connections.
-    fn evict_unused(&self, each: impl FnOnce(&dyn Fn(&str))) {
+    fn evict_unused(&self, for_each_principal: impl FnOnce(&dyn Fn(&str))) {
         if self.0.read().is_empty() {
             return;
         }
+
         let connected = Mutex::new(HashSet::new());
-        each(&|principal: &str| {
+        for_each_principal(&|principal: &str| {
             if let Ok(id) = principal.parse::<CertificateId>()
                 && self.0.read().contains_key(&id)
             {
@@ -175,11 +179,12 @@ impl AttachedPolicyCache {
             }
         });
         let connected = connected.into_inner();
-        self.0.write().retain(|id, known| {
-            let is_fresh = known.looks > 0;
-            known.looks = known.looks.saturating_sub(1);
+
+        self.0.write().retain(|id, entry| {
+            let is_fresh = entry.looks > 0;
+            entry.looks = entry.looks.saturating_sub(1);
             // An entry without policies is equivalent to no entry.
-            is_fresh || !known.policies.names.is_empty() && connected.contains(id)
+            is_fresh || !entry.policies.names.is_empty() && connected.contains(id)
         });
     }
 }
@@ -191,47 +196,50 @@ impl AccessControl {
     /// cache and on change notifications.
     pub(super) async fn policies_of(
         &self,
-        bearer: &CertificateIdentity,
+        leaf: &CertificateIdentity,
         row: Option<Certificate>,
         is_request: bool,
     ) -> Result<AttachedPolicies, Refused> {
-        let Ok(id) = bearer.certificate_id.parse::<CertificateId>() else {
+        let Ok(id) = leaf.certificate_id.parse::<CertificateId>() else {
             return Ok(AttachedPolicies::default());
         };
-        let known = || self.attached.get(&id);
+
+        let cached = || self.attached.get(&id);
         if row.is_none() && !self.policies.may_attach() {
             // A change notification may arrive before the catalog update.
-            return Ok(known().unwrap_or_default());
+            return Ok(cached().unwrap_or_default());
         }
         let fresh = (is_request && row.is_none()).then(|| self.attached.get_fresh(&id));
         if let Some(attached) = fresh.flatten() {
             return Ok(attached);
         }
+
         let row = if row.is_some() {
             Ok(row)
         } else {
             let registry = self.registry.get().ok_or(Refused::Stopping)?;
             registry.certificate(&id).await
         };
+
         let attached = match row {
             Ok(row) => {
                 let row = row.unwrap_or_else(|| Certificate::from_id(id, Status::Active));
                 // Do not cache an empty entry for each of a million connecting devices.
-                if is_request || !row.policies.is_empty() || known().is_some() {
+                if is_request || !row.policies.is_empty() || cached().is_some() {
                     self.attached.insert_if_newer((&row).into(), false)
                 } else {
                     AttachedPolicies::default()
                 }
             },
             // The shard has no owner. Fall back to the entry from an earlier connect.
-            Err(refused) => known().ok_or(refused)?,
+            Err(refused) => cached().ok_or(refused)?,
         };
         Ok(attached)
     }
 
     /// Returns the cached policies for an open connection.
-    pub(super) fn cached_policies(&self, bearer: &CertificateIdentity) -> AttachedPolicies {
-        let id = bearer.certificate_id.parse::<CertificateId>().ok();
+    pub(super) fn cached_policies(&self, leaf: &CertificateIdentity) -> AttachedPolicies {
+        let id = leaf.certificate_id.parse::<CertificateId>().ok();
         let attached = id.and_then(|id| self.attached.get(&id));
         attached.unwrap_or_default()
     }
@@ -262,8 +270,8 @@ impl AccessControl {
 
     /// Evicts the cached records that no connection uses.
     pub(crate) fn evict_unused(&self, broker: &Broker) {
-        self.attached.evict_unused(|see| {
-            broker.for_each_connection(|connection| see(&connection.principal));
+        self.attached.evict_unused(|visit| {
+            broker.for_each_connection(|connection| visit(&connection.principal));
         });
         self.members
             .evict_unused(|device| !broker.connections_of_device(device).is_empty());

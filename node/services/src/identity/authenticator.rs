@@ -49,12 +49,12 @@ impl Authenticator for AccessControl {
         Box::pin(self.assign_profile(device, &profile.name, profile.is_sure))
     }
 
-    fn dependencies(&self, known: ConnectedClient<'_>) -> Vec<u64> {
-        self.dependencies_of(known)
+    fn dependencies(&self, connection: ConnectedClient<'_>) -> Vec<u64> {
+        self.dependencies_of(connection)
     }
 
-    fn expires_at(&self, known: ConnectedClient<'_>) -> Option<Timestamp> {
-        self.token_expiry(super::signed::token_of(known)?.0)
+    fn expires_at(&self, connection: ConnectedClient<'_>) -> Option<Timestamp> {
+        self.token_expiry(super::signed::token_of(connection)?.0)
     }
 
     fn is_unlisted<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, bool> {
@@ -91,9 +91,9 @@ impl Authenticator for AccessControl {
         }
     }
 
-    fn reauthorize(&self, known: ConnectedClient<'_>) -> Reauthorization {
-        match self.current_policy(known) {
-            Reauthorization::NewPolicy(policy) => carry_over(policy, known)
+    fn reauthorize(&self, connection: ConnectedClient<'_>) -> Reauthorization {
+        match self.current_policy(connection) {
+            Reauthorization::NewPolicy(policy) => carry_over(policy, connection)
                 .map_or(Reauthorization::Revoked, Reauthorization::NewPolicy),
             other @ (Reauthorization::Unchanged | Reauthorization::Revoked) => other,
         }
@@ -103,38 +103,39 @@ impl Authenticator for AccessControl {
 impl AccessControl {
     /// Rechecks only CA trust, revocation and permissions. The connection enforces certificate
     /// expiry itself.
-    fn current_policy(&self, known: ConnectedClient<'_>) -> Reauthorization {
-        let Some(rule) = self.rules.get(known.listener.as_str()) else {
+    fn current_policy(&self, connection: ConnectedClient<'_>) -> Reauthorization {
+        let Some(rule) = self.rules.get(connection.listener.as_str()) else {
             return Reauthorization::Unchanged;
         };
-        if let Some(context) = known
+        if let Some(context) = connection
             .policy
             .context()
             .filter(|context| context.is_registered)
         {
-            return self.reauthorize_registered(known, context);
+            return self.reauthorize_registered(connection, context);
         }
+
         match rule.identity {
-            AuthMethod::Authorizer => self.reauthorize_external(known),
-            AuthMethod::RegisteredCertificate if known.certificates.is_none() => {
-                self.reauthorize_external(known)
+            AuthMethod::Authorizer => self.reauthorize_external(connection),
+            AuthMethod::RegisteredCertificate if connection.certificates.is_none() => {
+                self.reauthorize_external(connection)
             },
             AuthMethod::Anonymous => Reauthorization::Unchanged,
             AuthMethod::Password => {
                 let credential = Credential::Password {
-                    user: known.principal,
-                    fingerprint: super::signed::secret_hash_of(known),
+                    user: connection.principal,
+                    fingerprint: super::signed::secret_hash_of(connection),
                 };
-                self.cached_permissions(&Authenticated::connected(credential, known))
+                self.cached_permissions(&Authenticated::connected(credential, connection))
             },
             AuthMethod::ClientId => {
-                self.cached_permissions(&Authenticated::connected(Credential::ClientId, known))
+                self.cached_permissions(&Authenticated::connected(Credential::ClientId, connection))
             },
             AuthMethod::Certificate
             | AuthMethod::SharedCertificate
             | AuthMethod::RegisteredCertificate => {
-                let chain = known.certificates.unwrap_or_default();
-                let bearer = match self.authorities.validate(chain, self.clock.wall()) {
+                let chain = connection.certificates.unwrap_or_default();
+                let leaf = match self.authorities.validate(chain, self.clock.wall()) {
                     Ok(valid) => valid.bearer,
                     Err((_, InvalidCertificate::Untrusted)) if self.is_bootstrap(chain) => {
                         return Reauthorization::Unchanged;
@@ -145,20 +146,25 @@ impl AccessControl {
                 if self.sites_of(chain).is_err() {
                     return Reauthorization::Revoked;
                 }
-                let is_own = rule.identity != AuthMethod::SharedCertificate;
-                if let Some(standing) =
-                    self.reauthorize_by_profile(known.client, &bearer, chain, is_own)
-                {
-                    return standing;
+
+                let has_own_certificate = rule.identity != AuthMethod::SharedCertificate;
+                if let Some(result) = self.reauthorize_by_profile(
+                    connection.client,
+                    &leaf,
+                    chain,
+                    has_own_certificate,
+                ) {
+                    return result;
                 }
-                let Some(device) = known.client.as_device() else {
+
+                let Some(device) = connection.client.as_device() else {
                     return Reauthorization::Unchanged;
                 };
-                if self.revocation_reason(&device, &bearer, chain).is_some() {
+                if self.revocation_reason(&device, &leaf, chain).is_some() {
                     return Reauthorization::Revoked;
                 }
                 self.cached_permissions(&Authenticated::device(
-                    Credential::Certificate(&bearer, None),
+                    Credential::Certificate(&leaf, None),
                     device,
                 ))
             },

@@ -13,8 +13,8 @@ use super::{AccessControl, denied};
 
 impl AccessControl {
     pub(super) fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Name>, String> {
-        let reception = self.reception.get();
-        reception.map_or(Ok(Vec::new()), |reception| reception.sites_of(chain))
+        let provisioner = self.reception.get();
+        provisioner.map_or(Ok(Vec::new()), |provisioner| provisioner.sites_of(chain))
     }
 
     /// Returns the reason if the chain's site restriction excludes this device.
@@ -26,17 +26,18 @@ impl AccessControl {
         let sites = match self.sites_of(chain) {
             Ok(sites) if sites.is_empty() => return Ok(None),
             Ok(sites) => sites,
-            Err(why) => return Ok(Some(why)),
+            Err(reason) => return Ok(Some(reason)),
         };
+
         let registry = self.registry.get().ok_or(Refused::Stopping)?;
-        let at = registry
+        let device_site = registry
             .attributes(device)
             .await?
             .and_then(|attributes| attributes.site);
-        let other = sites
+        let required_site = sites
             .iter()
-            .find(|site| Some(site.as_str()) != at.as_deref());
-        Ok(other.map(|site| {
+            .find(|site| Some(site.as_str()) != device_site.as_deref());
+        Ok(required_site.map(|site| {
             format!(
                 "the certificate's CA signs only devices that are known to be at the site {site}"
             )
@@ -48,22 +49,23 @@ impl AccessControl {
         &self,
         client: &ClientId,
         device: &DeviceId,
-        bearer: &CertificateIdentity,
-        shown: Credentials<'_>,
+        leaf: &CertificateIdentity,
+        credentials: Credentials<'_>,
     ) -> Result<(), AuthError> {
-        self.check_revoked(client, device, bearer, shown.certificates)?;
+        self.check_revoked(client, device, leaf, credentials.certificates)?;
+
         match self
-            .site_mismatch(device, shown.certificates.unwrap_or_default())
+            .site_mismatch(device, credentials.certificates.unwrap_or_default())
             .await
         {
             Ok(None) => Ok(()),
             // Reject as an app, so that no error is recorded on a device that the certificate does
             // not cover.
-            Ok(Some(why)) => Err(denied(
+            Ok(Some(reason)) => Err(denied(
                 client.clone(),
                 Kind::App,
-                &bearer.certificate_id,
-                &why,
+                &leaf.certificate_id,
+                &reason,
             )),
             Err(_unreachable) => Err(AuthError::Busy),
         }

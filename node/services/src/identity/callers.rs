@@ -25,45 +25,49 @@ impl AccessControl {
         if !self.confirm().await {
             return Err(Refused::Unavailable);
         }
-        let bearer = match self.authorities.validate(chain, self.clock.wall()) {
+
+        let leaf = match self.authorities.validate(chain, self.clock.wall()) {
             Ok(valid) => valid.bearer,
-            Err((bearer, why)) => {
-                let bearer = bearer.map(|bearer| bearer.common_name);
-                tracing::debug!(bearer, %why, "data plane caller rejected");
+            Err((leaf, reason)) => {
+                let leaf = leaf.map(|leaf| leaf.common_name);
+                tracing::debug!(bearer = leaf, why = %reason, "data plane caller rejected");
                 return Ok(None);
             },
         };
-        if self.profile_for_shared_certificate(&bearer).is_some() {
+        if self.profile_for_shared_certificate(&leaf).is_some() {
             tracing::debug!(
-                bearer = bearer.common_name,
+                bearer = leaf.common_name,
                 "data plane caller rejected: its certificate is shared"
             );
             return Ok(None);
         }
-        let (device, row) = match self.resolve_device(&bearer, chain).await? {
-            Ok(found) => found,
-            Err(why) => {
-                tracing::debug!(%why, "data plane caller rejected");
+
+        let (device, row) = match self.resolve_device(&leaf, chain).await? {
+            Ok(resolved) => resolved,
+            Err(reason) => {
+                tracing::debug!(why = %reason, "data plane caller rejected");
                 return Ok(None);
             },
         };
+
         let revoked = self
-            .revocation_reason(&device, &bearer, chain)
-            .map(|why| why.to_string());
-        if let Some(why) = revoked.or(self.site_mismatch(&device, chain).await?) {
-            tracing::debug!(%device, %why, "data plane caller rejected");
+            .revocation_reason(&device, &leaf, chain)
+            .map(|reason| reason.to_string());
+        if let Some(reason) = revoked.or(self.site_mismatch(&device, chain).await?) {
+            tracing::debug!(%device, why = %reason, "data plane caller rejected");
             return Ok(None);
         }
         if !self.is_admitted(&device).await? {
             tracing::debug!(%device, "data plane caller is not registered");
             return Ok(None);
         }
-        let caller = Authenticated::device(Credential::Certificate(&bearer, None), device.clone());
+
+        let caller = Authenticated::device(Credential::Certificate(&leaf, None), device.clone());
         let policy = self.request_policy(&caller, row, source).await?;
-        self.first_uses.add(&bearer.certificate_id, chain, &device);
+        self.first_uses.add(&leaf.certificate_id, chain, &device);
         Ok(policy.map(|policy| Caller {
             policy,
-            principal: bearer.certificate_id,
+            principal: leaf.certificate_id,
             device,
         }))
     }
@@ -109,6 +113,7 @@ impl AccessControl {
             if !self.confirm().await {
                 return Err(Refused::Unavailable);
             }
+
             let no_client = ClientId::parse(NO_CLIENT_ID).expect("a valid client ID");
             if source.chain.is_empty() {
                 let attempt = Attempt::from_https(request, source.address);
@@ -132,8 +137,8 @@ impl AccessControl {
             };
             match trust {
                 Trust::Ca => Ok(self.identify(source).await?.map(PolicyCaller::from)),
-                Trust::Rejected(why) => {
-                    tracing::debug!(why, "data plane caller rejected");
+                Trust::Rejected(reason) => {
+                    tracing::debug!(why = reason, "data plane caller rejected");
                     Ok(None)
                 },
                 Trust::Record(registration) => {

@@ -34,8 +34,8 @@ impl<'a> Claimant<'a> {
     /// Parses an internal client ID.
     pub fn from_client_id(client: &'a ClientId) -> Self {
         let name = client.as_str();
-        let bound = name.strip_prefix(TEMPLATE_CLAIM_PREFIX);
-        match bound.and_then(|rest| rest.split_once('/')) {
+        let with_template = name.strip_prefix(TEMPLATE_CLAIM_PREFIX);
+        match with_template.and_then(|rest| rest.split_once('/')) {
             Some((template, client)) => Self {
                 template: Some(template),
                 client,
@@ -55,8 +55,11 @@ impl AccessControl {
         client: &ClientId,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Option<Identity> {
-        let ValidCertificate { bearer, until } = self.validate_bootstrap(chain?)?;
-        let prefix = match template_of_claim(&bearer.common_name) {
+        let ValidCertificate {
+            bearer: leaf,
+            until: expires_at,
+        } = self.validate_bootstrap(chain?)?;
+        let prefix = match template_of_claim(&leaf.common_name) {
             Some(template) => format!("{TEMPLATE_CLAIM_PREFIX}{template}/"),
             None => CLAIM_PREFIX.to_owned(),
         };
@@ -64,9 +67,10 @@ impl AccessControl {
         let room = ClientId::MAX_BYTES.checked_sub(prefix.len())?;
         let name = name.get(..name.floor_char_boundary(room))?;
         let client = ClientId::parse(&format!("{prefix}{name}")).ok()?;
-        let claimant = Authenticated::app(Credential::Bootstrap(&bearer), client);
+
+        let claimant = Authenticated::app(Credential::Bootstrap(&leaf), client);
         Some(Identity {
-            until: Some(until),
+            until: Some(expires_at),
             ..self.identity(claimant, None).await.ok()?
         })
     }
@@ -92,39 +96,40 @@ impl AccessControl {
     pub(super) fn reject_claim(
         &self,
         client: &ClientId,
-        shown: Credentials<'_>,
+        credentials: Credentials<'_>,
     ) -> Option<AuthError> {
-        let chain = shown.certificates?;
+        let chain = credentials.certificates?;
         let (Err((
-            Some(bearer),
+            Some(leaf),
             InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_),
         ))
-        | Ok(ValidCertificate { bearer, .. })) = self
+        | Ok(ValidCertificate { bearer: leaf, .. })) = self
             .authorities
             .validate_bootstrap(chain, self.clock.wall())
         else {
             return None;
         };
-        let newcomer = JitRequest {
+
+        let request = JitRequest {
             client,
-            listener: shown.listener,
-            address: shown.address,
+            listener: credentials.listener,
+            address: credentials.address,
             chain,
         };
-        let why = self.reception.get()?.reject_claim(newcomer)?;
+        let reason = self.reception.get()?.reject_claim(request)?;
         Some(denied(
             client.clone(),
             Kind::App,
-            &bearer.certificate_id,
-            &why,
+            &leaf.certificate_id,
+            &reason,
         ))
     }
 
     fn validate_bootstrap(&self, chain: &[CertificateDer<'_>]) -> Option<ValidCertificate> {
-        let judged = self
+        let result = self
             .authorities
             .validate_bootstrap(chain, self.clock.wall());
-        let valid = judged.ok()?;
+        let valid = result.ok()?;
         (!self.has_revoked(&valid.bearer.certificate_id)).then_some(valid)
     }
 }

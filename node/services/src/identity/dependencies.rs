@@ -63,47 +63,48 @@ impl Invalidations {
 
 impl AccessControl {
     /// Must list everything that a reauthorization reads, except what the broker finds by principal or device.
-    pub(super) fn dependencies_of(&self, known: ConnectedClient<'_>) -> Vec<u64> {
+    pub(super) fn dependencies_of(&self, connection: ConnectedClient<'_>) -> Vec<u64> {
         let mut keys = Vec::new();
         let mut add = |dependency: Dependency<'_>| keys.push(dependency.key());
         let method = self
             .rules
-            .get(known.listener.as_str())
+            .get(connection.listener.as_str())
             .map(|rule| rule.identity);
-        let groups = known
+        let groups = connection
             .device
             .map(|device| self.members.get(device))
             .unwrap_or_default();
 
-        match (method, known.certificates) {
+        match (method, connection.certificates) {
             (None | Some(AuthMethod::Anonymous), _) => {},
             (Some(AuthMethod::Password), _) => self
                 .policies
-                .account_dependencies(known.principal, &mut add),
+                .account_dependencies(connection.principal, &mut add),
             (Some(AuthMethod::ClientId | AuthMethod::Authorizer), _) | (_, None) => {
-                if let Some((token, _)) = signed::token_of(known) {
+                if let Some((token, _)) = signed::token_of(connection) {
                     self.policies.token_dependencies(token, &mut add);
                 }
-                if let Some(name) = authorizers::name_in(known.principal) {
+                if let Some(name) = authorizers::name_in(connection.principal) {
                     add(Dependency::Resource(Kind::Authorizer, name));
                 }
-                if known.device.is_some() {
+                if connection.device.is_some() {
                     add(Dependency::Resource(Kind::Policy, DEFAULT_DEVICE_POLICY));
                     self.policies.device_dependencies(&[], &groups, &mut add);
                 }
             },
             (_, Some(chain)) => {
                 add(Dependency::Profiles);
-                let is_registered = known
+                let is_registered = connection
                     .policy
                     .context()
                     .is_some_and(|context| context.is_registered);
-                if known.is_attached || !is_registered {
+                if connection.is_attached || !is_registered {
                     for certificate in chain {
                         add(Dependency::Ca(&RawNames::of(certificate).issuer));
                     }
                 }
-                let attached = known
+
+                let attached = connection
                     .principal
                     .parse()
                     .ok()
@@ -121,7 +122,7 @@ impl AccessControl {
     /// Applies the changes since the last call. On return, no affected connection handles a packet under its old permissions.
     pub async fn apply_changes(&self, broker: &Broker) {
         let invalidations = self.authorities.invalidations();
-        let _applying = invalidations.applying.lock().await;
+        let _guard = invalidations.applying.lock().await;
         let dependencies = invalidations.take();
         let accounts = self.policies.take_account_changes();
         if !dependencies.is_empty() || !accounts.is_empty() {

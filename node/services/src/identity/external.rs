@@ -16,38 +16,44 @@ impl AccessControl {
     pub(super) async fn authenticate_external(
         &self,
         client: ClientId,
-        shown: Credentials<'_>,
+        credentials: Credentials<'_>,
         default: Option<&Name>,
     ) -> Result<Identity, AuthError> {
-        if let Some(url) = shown
+        if let Some(url) = credentials
             .upgrade
             .and_then(|request| PresignedUrl::read(&request.0))
         {
             return self.authenticate_url(client, &url).await;
         }
-        let attempt = Attempt::from_mqtt(shown);
+
+        let attempt = Attempt::from_mqtt(credentials);
         let grant = self.authorizers.authorize(&attempt, default).await?;
         let mut identity = self.granted_identity(client, &grant).await?;
-        let user = shown.username.filter(|name| !name.is_empty());
-        identity.legacy_principal = grant.legacy_principal(user.unwrap_or(shown.client_id));
+
+        let user = credentials.username.filter(|name| !name.is_empty());
+        identity.legacy_principal = grant.legacy_principal(user.unwrap_or(credentials.client_id));
         self.authorizers.remember(&identity.client, grant, attempt);
         Ok(identity)
     }
 
-    pub(super) fn reauthorize_external(&self, known: ConnectedClient<'_>) -> Reauthorization {
-        if let Some((name, secret_hash)) = signed::token_of(known) {
+    pub(super) fn reauthorize_external(&self, connection: ConnectedClient<'_>) -> Reauthorization {
+        if let Some((name, secret_hash)) = signed::token_of(connection) {
             return self.cached_permissions(&Authenticated::connected(
                 Credential::Token { name, secret_hash },
-                known,
+                connection,
             ));
         }
-        let is_blocked = known
+
+        let is_blocked = connection
             .device
             .is_some_and(|device| self.has_revoked_device(device));
-        match self.authorizers.current(known.client, known.principal) {
+        match self
+            .authorizers
+            .current(connection.client, connection.principal)
+        {
             Some(grant) if !is_blocked => self.cached_permissions(&Authenticated::connected(
                 Credential::Authorizer(&grant),
-                known,
+                connection,
             )),
             Some(_) | None => Reauthorization::Revoked,
         }
@@ -73,6 +79,7 @@ impl AccessControl {
                 "the device is blocked",
             ));
         }
+
         let claim = if grant.is_aws && !grant.is_device {
             IdClaim::Authorizer
         } else {

@@ -29,17 +29,18 @@ struct Queue {
 impl FirstUses {
     /// Queues the leaf of a chain, unless that was done before. `id` is its ID in hex.
     pub(super) fn add(&self, id: &str, chain: &[CertificateDer<'static>], device: &DeviceId) {
-        let start = id
+        let id_prefix = id
             .get(..16)
             .and_then(|hex| u64::from_str_radix(hex, 16).ok());
-        let (Some(start), Some(leaf)) = (start, chain.first()) else {
+        let (Some(id_prefix), Some(leaf)) = (id_prefix, chain.first()) else {
             return;
         };
+
         let mut queue = self.0.lock();
         if queue.seen.len() >= SEEN_MAX {
             queue.seen.clear();
         }
-        if queue.bytes < QUEUED_BYTES_MAX && queue.seen.insert(start) {
+        if queue.bytes < QUEUED_BYTES_MAX && queue.seen.insert(id_prefix) {
             queue.push((leaf.clone(), device.clone()));
         }
     }

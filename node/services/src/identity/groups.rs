@@ -38,17 +38,17 @@ impl MembershipCache {
             .unwrap_or_default()
     }
 
-    fn update(&self, device: &DeviceId, read: u64, groups: &[Name]) {
+    fn update(&self, device: &DeviceId, read_id: u64, groups: &[Name]) {
         let mut devices = self.devices.write();
         if devices
             .get(device)
-            .map_or(!groups.is_empty(), |known| known.read < read)
+            .map_or(!groups.is_empty(), |cached| cached.read < read_id)
         {
             devices.insert(
                 device.clone(),
                 CachedMembership {
                     groups: groups.to_vec(),
-                    read,
+                    read: read_id,
                     sweeps_left: SWEEPS_BEFORE_EVICTION,
                 },
             );
@@ -81,11 +81,12 @@ impl AccessControl {
         if !self.policies.has_group_policies() {
             return Ok(Vec::new());
         }
-        let read = self.members.reads.fetch_add(1, Ordering::AcqRel);
+
+        let read_id = self.members.reads.fetch_add(1, Ordering::AcqRel);
         let attributes = self.registry()?.attributes(device).await?;
         let groups = Vec::from_iter(attributes.unwrap_or_default().groups);
         if !is_request {
-            self.members.update(device, read, &groups);
+            self.members.update(device, read_id, &groups);
         }
         Ok(groups)
     }

@@ -45,23 +45,23 @@ pub trait JitProvisioner: Send + Sync {
     /// valid at none.
     fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<Name>, String>;
     /// Logs an invalid bootstrap certificate and returns the reason.
-    fn reject_claim(&self, newcomer: JitRequest<'_>) -> Option<String>;
+    fn reject_claim(&self, request: JitRequest<'_>) -> Option<String>;
     /// Provisions the device, if permitted.
-    fn provision_jit<'a>(&'a self, newcomer: JitRequest<'a>) -> BoxFuture<'a, JitOutcome>;
+    fn provision_jit<'a>(&'a self, request: JitRequest<'a>) -> BoxFuture<'a, JitOutcome>;
 }
 
 impl AccessControl {
     /// Sets the just-in-time provisioner. Later calls are ignored.
-    pub fn set_jit_provisioner(&self, reception: std::sync::Arc<dyn JitProvisioner>) {
-        if self.reception.set(reception).is_err() {
+    pub fn set_jit_provisioner(&self, provisioner: std::sync::Arc<dyn JitProvisioner>) {
+        if self.reception.set(provisioner).is_err() {
             tracing::warn!("a just-in-time provisioner is already attached");
         }
     }
 
     /// Returns `true` if the certificate must be registered to authenticate.
     pub(super) fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool {
-        let reception = self.reception.get();
-        reception.is_some_and(|reception| reception.requires_registration(chain))
+        let provisioner = self.reception.get();
+        provisioner.is_some_and(|provisioner| provisioner.requires_registration(chain))
     }
 
     /// Provisions a device for a certificate that has none yet. `why` is the rejection reason if
@@ -69,37 +69,39 @@ impl AccessControl {
     pub(super) async fn provision_jit(
         &self,
         client: &ClientId,
-        bearer: &CertificateIdentity,
-        shown: Credentials<'_>,
-        why: String,
+        leaf: &CertificateIdentity,
+        credentials: Credentials<'_>,
+        reason: String,
     ) -> Result<DeviceId, AuthError> {
-        let refused = |why: &str| denied(client.clone(), Kind::App, &bearer.certificate_id, why);
-        let chain = shown.certificates.unwrap_or_default();
+        let deny = |reason: &str| denied(client.clone(), Kind::App, &leaf.certificate_id, reason);
+        let chain = credentials.certificates.unwrap_or_default();
         // Exclude site CAs: a template would create any device that a site names.
-        let reception = self
+        let provisioner = self
             .reception
             .get()
             .filter(|_| !chain.iter().any(is_signed_by_site));
-        let reception = reception.filter(|reception| reception.requires_registration(chain));
-        let Some(reception) = reception.filter(|_| !self.has_revoked(&bearer.certificate_id))
+        let provisioner =
+            provisioner.filter(|provisioner| provisioner.requires_registration(chain));
+        let Some(provisioner) = provisioner.filter(|_| !self.has_revoked(&leaf.certificate_id))
         else {
-            return Err(refused(&why));
+            return Err(deny(&reason));
         };
-        let newcomer = JitRequest {
+
+        let request = JitRequest {
             client,
-            listener: shown.listener,
-            address: shown.address,
+            listener: credentials.listener,
+            address: credentials.address,
             chain,
         };
-        match reception.provision_jit(newcomer).await {
+        match provisioner.provision_jit(request).await {
             JitOutcome::Device(device) => Ok(device),
-            JitOutcome::Pending(why) => Err(AuthError::Pending(Box::new(Denied {
+            JitOutcome::Pending(reason) => Err(AuthError::Pending(Box::new(Denied {
                 client: client.clone(),
                 kind: Kind::App,
-                principal: bearer.certificate_id.clone(),
-                why,
+                principal: leaf.certificate_id.clone(),
+                why: reason,
             }))),
-            JitOutcome::Rejected(why) => Err(refused(&why)),
+            JitOutcome::Rejected(reason) => Err(deny(&reason)),
         }
     }
 }

@@ -124,7 +124,7 @@ impl AccessControl {
     pub fn new(
         settings: IdentitySettings,
         clock: Arc<dyn Clock>,
-        checks: Arc<PasswordChecker>,
+        password_checker: Arc<PasswordChecker>,
     ) -> Self {
         let policies = PolicyResolver::new(&settings);
         Self {
@@ -132,7 +132,7 @@ impl AccessControl {
             authorities: ClientCaStore::default(),
             policies,
             profiles: ActiveProfiles::default(),
-            checks,
+            checks: password_checker,
             rechecks: recheck::Rechecks::default(),
             registry: OnceLock::new(),
             revoked: OnceLock::new(),
@@ -171,8 +171,8 @@ impl AccessControl {
         &self.uses
     }
 
-    fn record_use(&self, bearer: &CertificateIdentity) {
-        if let Ok(id) = bearer.certificate_id.parse() {
+    fn record_use(&self, leaf: &CertificateIdentity) {
+        if let Ok(id) = leaf.certificate_id.parse() {
             self.uses.add(id, self.clock.wall());
         }
     }
@@ -200,25 +200,27 @@ impl AccessControl {
         }
     }
 
-    async fn authenticate(&self, shown: Credentials<'_>) -> Result<Identity, AuthError> {
-        let client = ClientId::parse(shown.client_id).map_err(|_bad| AuthError::ClientId)?;
+    async fn authenticate(&self, credentials: Credentials<'_>) -> Result<Identity, AuthError> {
+        let client = ClientId::parse(credentials.client_id).map_err(|_bad| AuthError::ClientId)?;
         let rule = self
             .rules
-            .get(shown.listener.as_str())
+            .get(credentials.listener.as_str())
             .ok_or(AuthError::NotAuthorized)?;
+
         if !self.confirm().await {
             return Err(AuthError::Busy);
         }
-        if is_unproven(rule.identity) && !shown.address.to_canonical().is_loopback() {
+        if is_unproven(rule.identity) && !credentials.address.to_canonical().is_loopback() {
             // The listener is bound to loopback, but a local load balancer can proxy remote
             // clients.
-            let why = "anonymous clients may connect from this machine only";
-            return Err(denied(client, Kind::App, "anonymous", why));
+            let reason = "anonymous clients may connect from this machine only";
+            return Err(denied(client, Kind::App, "anonymous", reason));
         }
+
         match rule.identity {
-            AuthMethod::Certificate => self.authenticate_certificate(client, shown).await,
+            AuthMethod::Certificate => self.authenticate_certificate(client, credentials).await,
             AuthMethod::SharedCertificate => {
-                self.authenticate_fleet_certificate(client, shown, &rule.shared)
+                self.authenticate_fleet_certificate(client, credentials, &rule.shared)
                     .await
             },
             AuthMethod::ClientId => {
@@ -226,13 +228,14 @@ impl AccessControl {
                 self.identity(Authenticated::device(Credential::ClientId, device), None)
                     .await
             },
-            AuthMethod::RegisteredCertificate if shown.certificates.is_some() => {
-                Box::pin(self.authenticate_registered(client, shown)).await
+            AuthMethod::RegisteredCertificate if credentials.certificates.is_some() => {
+                Box::pin(self.authenticate_registered(client, credentials)).await
             },
             AuthMethod::RegisteredCertificate | AuthMethod::Authorizer => {
-                Box::pin(self.authenticate_external(client, shown, rule.authorizer.as_ref())).await
+                Box::pin(self.authenticate_external(client, credentials, rule.authorizer.as_ref()))
+                    .await
             },
-            AuthMethod::Password => self.authenticate_password(client, shown).await,
+            AuthMethod::Password => self.authenticate_password(client, credentials).await,
             AuthMethod::Anonymous => {
                 // A valid device ID counts as a device, so that `mosquitto_pub -i camera-1` appears in the registry.
                 let anonymous = Authenticated {
@@ -251,13 +254,13 @@ impl AccessControl {
         client: &ClientId,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Result<ValidCertificate, AuthError> {
-        let judged = self
+        let result = self
             .authorities
             .validate(chain.unwrap_or_default(), self.clock.wall());
-        judged.map_err(|(bearer, why)| {
-            let who = bearer.map(|bearer| bearer.certificate_id);
-            let who = who.unwrap_or_else(|| "no certificate".to_owned());
-            denied(client.clone(), Kind::App, &who, &why.to_string())
+        result.map_err(|(leaf, error)| {
+            let principal = leaf.map(|leaf| leaf.certificate_id);
+            let principal = principal.unwrap_or_else(|| "no certificate".to_owned());
+            denied(client.clone(), Kind::App, &principal, &error.to_string())
         })
     }
 
@@ -270,39 +273,54 @@ impl AccessControl {
     async fn authenticate_certificate(
         &self,
         client: ClientId,
-        shown: Credentials<'_>,
+        credentials: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
-        let valid = match self.validate_certificate(&client, shown.certificates) {
+        let valid = match self.validate_certificate(&client, credentials.certificates) {
             Ok(valid) => valid,
-            Err(refused) => {
+            Err(error) => {
                 let claim =
-                    Box::pin(self.authenticate_bootstrap(&client, shown.certificates)).await;
-                return claim.ok_or_else(|| self.reject_claim(&client, shown).unwrap_or(refused));
+                    Box::pin(self.authenticate_bootstrap(&client, credentials.certificates)).await;
+                return claim
+                    .ok_or_else(|| self.reject_claim(&client, credentials).unwrap_or(error));
             },
         };
         if let Some(profile) = self.profile_for_shared_certificate(&valid.bearer) {
-            return Box::pin(self.authenticate_shared_certificate(&profile, client, shown, valid))
-                .await;
+            return Box::pin(self.authenticate_shared_certificate(
+                &profile,
+                client,
+                credentials,
+                valid,
+            ))
+            .await;
         }
-        let ValidCertificate { bearer, until } = valid;
-        let chain = shown.certificates.unwrap_or_default();
-        let resolved = self.resolve_device(&bearer, chain).await;
+
+        let ValidCertificate {
+            bearer: leaf,
+            until: expires_at,
+        } = valid;
+        let chain = credentials.certificates.unwrap_or_default();
+        let resolved = self.resolve_device(&leaf, chain).await;
         let is_attached = !matches!(resolved, Ok(Ok((_, None))));
         let (device, row) = match resolved {
-            Ok(Ok(found)) => found,
-            Ok(Err(why)) => (
-                self.provision_jit(&client, &bearer, shown, why).await?,
+            Ok(Ok(device_and_row)) => device_and_row,
+            Ok(Err(reason)) => (
+                self.provision_jit(&client, &leaf, credentials, reason)
+                    .await?,
                 None,
             ),
             Err(_unreachable) => return Err(AuthError::Busy),
         };
+
         if let Some(profile) = self.profile_for_device(&device) {
-            let valid = ValidCertificate { bearer, until };
+            let valid = ValidCertificate {
+                bearer: leaf,
+                until: expires_at,
+            };
             return Box::pin(self.authenticate_profile_device(
                 &profile,
                 (device, row),
                 client,
-                shown,
+                credentials,
                 valid,
             ))
             .await
@@ -311,18 +329,20 @@ impl AccessControl {
                 ..identity
             });
         }
-        let is_left_to_us = shown.is_assigned || is_sdk_generated_id(client.as_str());
-        if !is_left_to_us && client.as_str() != device.as_str() {
-            let why = format!(
+
+        let is_generated_id = credentials.is_assigned || is_sdk_generated_id(client.as_str());
+        if !is_generated_id && client.as_str() != device.as_str() {
+            let reason = format!(
                 "the certificate belongs to {device}: connect with this client id or with an empty one"
             );
-            return Err(denied(client, Kind::App, &bearer.certificate_id, &why));
+            return Err(denied(client, Kind::App, &leaf.certificate_id, &reason));
         }
-        self.check_revocation_and_site(&client, &device, &bearer, shown)
+        self.check_revocation_and_site(&client, &device, &leaf, credentials)
             .await?;
-        let device = Authenticated::device(Credential::Certificate(&bearer, None), device);
+
+        let device = Authenticated::device(Credential::Certificate(&leaf, None), device);
         Ok(Identity {
-            until: Some(until),
+            until: Some(expires_at),
             is_attached,
             ..self.identity(device, row).await?
         })
@@ -333,26 +353,38 @@ impl AccessControl {
     async fn authenticate_fleet_certificate(
         &self,
         client: ClientId,
-        shown: Credentials<'_>,
-        shared: &[String],
+        credentials: Credentials<'_>,
+        shared_names: &[String],
     ) -> Result<Identity, AuthError> {
-        let ValidCertificate { bearer, until } =
-            self.validate_certificate(&client, shown.certificates)?;
-        if !shared.contains(&bearer.common_name) {
-            let why = "the certificate is not one of this listener's shared certificates";
-            return Err(denied(client, Kind::App, &bearer.certificate_id, why));
+        let ValidCertificate {
+            bearer: leaf,
+            until: expires_at,
+        } = self.validate_certificate(&client, credentials.certificates)?;
+        if !shared_names.contains(&leaf.common_name) {
+            let reason = "the certificate is not one of this listener's shared certificates";
+            return Err(denied(client, Kind::App, &leaf.certificate_id, reason));
         }
-        if let Some(profile) = self.profile_for_shared_certificate(&bearer) {
-            let valid = ValidCertificate { bearer, until };
-            return Box::pin(self.authenticate_shared_certificate(&profile, client, shown, valid))
-                .await;
+
+        if let Some(profile) = self.profile_for_shared_certificate(&leaf) {
+            let valid = ValidCertificate {
+                bearer: leaf,
+                until: expires_at,
+            };
+            return Box::pin(self.authenticate_shared_certificate(
+                &profile,
+                client,
+                credentials,
+                valid,
+            ))
+            .await;
         }
+
         let device = client.as_device().ok_or(AuthError::ClientId)?;
-        self.check_revocation_and_site(&client, &device, &bearer, shown)
+        self.check_revocation_and_site(&client, &device, &leaf, credentials)
             .await?;
-        let device = Authenticated::device(Credential::Certificate(&bearer, None), device);
+        let device = Authenticated::device(Credential::Certificate(&leaf, None), device);
         Ok(Identity {
-            until: Some(until),
+            until: Some(expires_at),
             ..self.identity(device, None).await?
         })
     }
@@ -360,23 +392,25 @@ impl AccessControl {
     async fn authenticate_password(
         &self,
         client: ClientId,
-        shown: Credentials<'_>,
+        credentials: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
-        let (Some(user), Some(password)) = (shown.username, shown.password) else {
+        let (Some(user), Some(password)) = (credentials.username, credentials.password) else {
             return Err(AuthError::BadCredentials);
         };
+
         let account = self.policies.account(user);
         let hash = account
             .as_ref()
             .and_then(|account| account.password.as_deref());
-        let checked = self
+        let check = self
             .checks
-            .check(user, hash, password.into(), shown.address);
-        checked.await.map_err(|refused| match refused {
+            .check(user, hash, password.into(), credentials.address);
+        check.await.map_err(|error| match error {
             PasswordError::Wrong => AuthError::BadCredentials,
             PasswordError::Busy => AuthError::Busy,
-            PasswordError::Throttled(left) => AuthError::Throttled(left),
+            PasswordError::Throttled(retry_after) => AuthError::Throttled(retry_after),
         })?;
+
         // The password may have been replaced during the check.
         if self
             .policies
@@ -387,6 +421,7 @@ impl AccessControl {
         {
             return Err(AuthError::BadCredentials);
         }
+
         let fingerprint = hash.map(permissions::password_fingerprint);
         let credential = Credential::Password {
             user,
@@ -405,23 +440,23 @@ fn is_sdk_generated_id(client: &str) -> bool {
         .is_some_and(|rest| rest.len() == 32 && rest.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
-fn denied(client: ClientId, kind: Kind, principal: &str, why: &str) -> AuthError {
+fn denied(client: ClientId, kind: Kind, principal: &str, reason: &str) -> AuthError {
     AuthError::Denied(Box::new(Denied {
         client,
         kind,
         principal: principal.to_owned(),
-        why: why.to_owned(),
+        why: reason.to_owned(),
     }))
 }
 
-const fn is_unproven(identity: AuthMethod) -> bool {
-    matches!(proof(identity), Some(ClientIdProof::Claim))
+const fn is_unproven(method: AuthMethod) -> bool {
+    matches!(proof(method), Some(ClientIdProof::Claim))
 }
 
 /// Returns the proof of client ID ownership that an authentication method provides, or `None` if it
 /// depends on whether the client is a device or an app.
-const fn proof(identity: AuthMethod) -> Option<ClientIdProof> {
-    Some(match identity {
+const fn proof(method: AuthMethod) -> Option<ClientIdProof> {
+    Some(match method {
         AuthMethod::RegisteredCertificate | AuthMethod::Authorizer => return None,
         AuthMethod::Certificate => ClientIdProof::Own,
         AuthMethod::SharedCertificate => ClientIdProof::Fleet,

@@ -14,16 +14,19 @@ impl AccessControl {
     }
 
     /// Queues the certificate of an accepted device. A shared certificate belongs to no device and is left out.
-    pub(super) fn record_accepted(&self, shown: Credentials<'_>, identity: &Identity) {
-        let is_own = self.requires_device_certificates(shown.listener)
+    pub(super) fn record_accepted(&self, credentials: Credentials<'_>, identity: &Identity) {
+        let has_own_certificate = self.requires_device_certificates(credentials.listener)
             && !identity
                 .policy
                 .context()
                 .is_some_and(|context| context.is_registered)
             && identity.kind == Kind::Device
-            && !identity.profile.as_ref().is_some_and(|by| by.is_shared);
-        if let Some(device) = identity.device.as_ref().filter(|_| is_own) {
-            let chain = shown.certificates.unwrap_or_default();
+            && !identity
+                .profile
+                .as_ref()
+                .is_some_and(|profile| profile.is_shared);
+        if let Some(device) = identity.device.as_ref().filter(|_| has_own_certificate) {
+            let chain = credentials.certificates.unwrap_or_default();
             self.first_uses.add(&identity.principal, chain, device);
         }
     }
@@ -32,11 +35,11 @@ impl AccessControl {
     /// into the record of any device.
     pub(super) async fn proven_device(
         &self,
-        shown: Credentials<'_>,
+        credentials: Credentials<'_>,
         denied: &Denied,
     ) -> Option<DeviceId> {
-        let chain = shown.certificates?;
-        let rule = self.rules.get(shown.listener.as_str())?;
+        let chain = credentials.certificates?;
+        let rule = self.rules.get(credentials.listener.as_str())?;
         if rule.identity == AuthMethod::RegisteredCertificate {
             let is_verified = self.authorities.verifies(chain, self.clock.wall());
             match self
@@ -51,29 +54,32 @@ impl AccessControl {
                 _ => return None,
             }
         }
-        let bearer = match self.authorities.validate(chain, self.clock.wall()) {
+
+        let leaf = match self.authorities.validate(chain, self.clock.wall()) {
             Ok(valid) => valid.bearer,
-            Err((bearer, InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_))) => {
-                bearer?
+            Err((leaf, InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_))) => {
+                leaf?
             },
             Err((_, InvalidCertificate::NoSubject | InvalidCertificate::Untrusted)) => return None,
         };
 
-        if rule.shared.contains(&bearer.common_name)
-            || self.profile_for_shared_certificate(&bearer).is_some()
+        if rule.shared.contains(&leaf.common_name)
+            || self.profile_for_shared_certificate(&leaf).is_some()
         {
             return denied
                 .client
                 .as_device()
                 .filter(|_| denied.kind == Kind::Device);
         }
-        let named = DeviceId::parse(&bearer.common_name).ok();
-        let device = if let Some(device) = named.filter(|_| !self.requires_registration(chain)) {
-            device
-        } else {
-            let id = bearer.certificate_id.parse().ok()?;
-            self.registry.get()?.certificate(&id).await.ok()??.device?
-        };
+
+        let named_device = DeviceId::parse(&leaf.common_name).ok();
+        let device =
+            if let Some(device) = named_device.filter(|_| !self.requires_registration(chain)) {
+                device
+            } else {
+                let id = leaf.certificate_id.parse().ok()?;
+                self.registry.get()?.certificate(&id).await.ok()??.device?
+            };
         let is_at_site = matches!(self.site_mismatch(&device, chain).await, Ok(None));
         is_at_site.then_some(device)
     }

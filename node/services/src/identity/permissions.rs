@@ -83,11 +83,11 @@ impl<'a> Authenticated<'a> {
         }
     }
 
-    pub(super) fn connected(credential: Credential<'a>, known: ConnectedClient<'_>) -> Self {
+    pub(super) fn connected(credential: Credential<'a>, connection: ConnectedClient<'_>) -> Self {
         Self {
             credential,
-            device: known.device.cloned(),
-            client: known.client.clone(),
+            device: connection.device.cloned(),
+            client: connection.client.clone(),
         }
     }
 
@@ -103,9 +103,9 @@ impl<'a> Authenticated<'a> {
             Credential::Anonymous => "anonymous".to_owned(),
             Credential::ClientId => self.client.to_string(),
             Credential::Password { user, .. } => user.to_owned(),
-            Credential::Bootstrap(bearer)
-            | Credential::Certificate(bearer, _)
-            | Credential::Registered(bearer, _) => bearer.certificate_id.clone(),
+            Credential::Bootstrap(leaf)
+            | Credential::Certificate(leaf, _)
+            | Credential::Registered(leaf, _) => leaf.certificate_id.clone(),
             Credential::Authorizer(grant) => grant.principal.clone(),
             Credential::Token { name, .. } => signed::principal(name),
         }
@@ -113,10 +113,9 @@ impl<'a> Authenticated<'a> {
 
     /// The certificate whose attached policies apply.
     const fn certificate(&self) -> Option<&'a CertificateIdentity> {
-        if let Credential::Certificate(bearer, _) | Credential::Registered(bearer, _) =
-            self.credential
+        if let Credential::Certificate(leaf, _) | Credential::Registered(leaf, _) = self.credential
         {
-            Some(bearer)
+            Some(leaf)
         } else {
             None
         }
@@ -137,6 +136,7 @@ impl<'a> Authenticated<'a> {
         let mut set = |name: &str, value: &str| {
             context.variables.insert(name.to_owned(), value.to_owned());
         };
+
         match self.credential {
             Credential::Anonymous | Credential::ClientId | Credential::Bootstrap(_) => {},
             Credential::Password { user, fingerprint } => {
@@ -151,8 +151,8 @@ impl<'a> Authenticated<'a> {
                     set(SUBJECT_VARIABLE, subject);
                 }
             },
-            Credential::Certificate(bearer, profile) => {
-                set(COMMON_NAME, &bearer.common_name);
+            Credential::Certificate(leaf, profile) => {
+                set(COMMON_NAME, &leaf.common_name);
                 if let Some((profile, device)) = profile.zip(self.device.as_ref()) {
                     context.client = device.clone().into();
                     profile.bind_device_name(&mut context, device);
@@ -186,10 +186,11 @@ impl AccessControl {
         let attached = &records.attached.names;
         let groups = &records.groups;
         let policies = &self.policies;
-        let with_denials = |own: Policy| match policies.denials_of_groups(groups) {
-            Some(denials) => self.profiles.union(&own, &denials),
-            None => own,
+        let with_denials = |base: Policy| match policies.denials_of_groups(groups) {
+            Some(denials) => self.profiles.union(&base, &denials),
+            None => base,
         };
+
         let policy = match client.credential {
             Credential::Anonymous => Policy::open(),
             Credential::Bootstrap(_) => Policy::claim(),
@@ -219,13 +220,13 @@ impl AccessControl {
             Credential::Registered(..) if attached.is_empty() => Policy::deny_all(),
             Credential::Registered(..) => with_denials(policies.for_attachments(attached)),
             Credential::Authorizer(grant) => {
-                let of_groups = policies
+                let group_policy = policies
                     .of_groups(groups)
                     .filter(|_| grant.has_group_allows);
-                match (&grant.policy, of_groups) {
-                    (Some(own), Some(of_groups)) => self.profiles.union(own, &of_groups),
-                    (None, Some(of_groups)) => of_groups,
-                    (Some(own), None) => with_denials(own.clone()),
+                match (&grant.policy, group_policy) {
+                    (Some(base), Some(group_policy)) => self.profiles.union(base, &group_policy),
+                    (None, Some(group_policy)) => group_policy,
+                    (Some(base), None) => with_denials(base.clone()),
                     (None, None) if grant.is_device => {
                         with_denials(policies.default_device_policy())
                     },
@@ -233,6 +234,7 @@ impl AccessControl {
                 }
             },
         };
+
         Ok(records
             .attached
             .add_inline(policy)
@@ -247,8 +249,8 @@ impl AccessControl {
         is_request: bool,
     ) -> Result<Records, Refused> {
         let mut records = Records::default();
-        if let Some(bearer) = client.certificate() {
-            records.attached = self.policies_of(bearer, row, is_request).await?;
+        if let Some(leaf) = client.certificate() {
+            records.attached = self.policies_of(leaf, row, is_request).await?;
         }
         if let Some(device) = client.group_member() {
             records.groups = self.fetch_groups(device, is_request).await?;
@@ -268,10 +270,10 @@ impl AccessControl {
         let principal = client.principal();
         let policy = self
             .permissions(&client, &records)
-            .map_err(|why| denied(client.client.clone(), kind, &principal, why))?;
+            .map_err(|reason| denied(client.client.clone(), kind, &principal, reason))?;
 
-        if let Some(bearer) = client.certificate() {
-            self.record_use(bearer);
+        if let Some(leaf) = client.certificate() {
+            self.record_use(leaf);
         }
         Ok(Identity {
             kind,
@@ -298,8 +300,8 @@ impl AccessControl {
         let Ok(policy) = self.permissions(client, &records) else {
             return Ok(None);
         };
-        if let Some(bearer) = client.certificate() {
-            self.record_use(bearer);
+        if let Some(leaf) = client.certificate() {
+            self.record_use(leaf);
         }
         self.resolve_variables(policy, source, None).await.map(Some)
     }
@@ -309,7 +311,7 @@ impl AccessControl {
         let records = Records {
             attached: client
                 .certificate()
-                .map(|bearer| self.cached_policies(bearer))
+                .map(|leaf| self.cached_policies(leaf))
                 .unwrap_or_default(),
             groups: client
                 .group_member()

@@ -82,9 +82,10 @@ impl PolicyResolver {
 
     /// Returns the default policy of devices.
     pub(super) fn default_device_policy(&self) -> Policy {
-        let own = self.device.clone();
-        let catalogued = || self.catalogued.read().device.clone();
-        own.or_else(catalogued)
+        let configured = self.device.clone();
+        let from_catalog = || self.catalogued.read().device.clone();
+        configured
+            .or_else(from_catalog)
             .unwrap_or_else(Policy::device_default)
     }
 
@@ -94,14 +95,14 @@ impl PolicyResolver {
 
     /// Returns the union of catalog policies for an app. It allows nothing if one is missing, because that one could deny.
     pub(super) fn for_app(&self, names: &[Name]) -> Policy {
-        let catalogued = Arc::clone(&self.catalogued.read());
-        let all: Option<Vec<_>> = names
+        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let policies: Option<Vec<_>> = names
             .iter()
-            .map(|name| catalogued.policies.get(name).cloned())
+            .map(|name| catalog_policies.policies.get(name).cloned())
             .collect();
-        match all.as_deref() {
+        match policies.as_deref() {
             Some([only]) => only.clone(),
-            _ => Policy::merge(all.unwrap_or_default()),
+            _ => Policy::merge(policies.unwrap_or_default()),
         }
     }
 
@@ -120,12 +121,12 @@ impl PolicyResolver {
         if groups.is_empty() {
             return self.for_attachments(attached);
         }
-        let catalogued = Arc::clone(&self.catalogued.read());
+        let catalog_policies = Arc::clone(&self.catalogued.read());
         let inherited = groups
             .iter()
-            .filter_map(|group| catalogued.of_groups.get(group));
-        let all: BTreeSet<_> = inherited.flatten().chain(attached).cloned().collect();
-        self.for_attachments(&Vec::from_iter(all))
+            .filter_map(|group| catalog_policies.of_groups.get(group));
+        let names: BTreeSet<_> = inherited.flatten().chain(attached).cloned().collect();
+        self.for_attachments(&Vec::from_iter(names))
     }
 
     /// Returns the union of the policies of `groups`, if they have any.
@@ -137,15 +138,15 @@ impl PolicyResolver {
     }
 
     pub(super) fn denials_of_groups(&self, groups: &[Name]) -> Option<Policy> {
-        let catalogued = Arc::clone(&self.catalogued.read());
-        let all = self.of_groups(groups)?;
-        let mut denials = catalogued.denials.lock();
+        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let group_policy = self.of_groups(groups)?;
+        let mut denials = catalog_policies.denials.lock();
         if denials.len() >= UNIONS_MAX {
             denials.clear();
         }
         denials
             .entry(groups.into())
-            .or_insert_with(|| all.denials())
+            .or_insert_with(|| group_policy.denials())
             .clone()
     }
 
@@ -155,22 +156,25 @@ impl PolicyResolver {
         if attached.is_empty() {
             return self.default_device_policy();
         }
-        let catalogued = Arc::clone(&self.catalogued.read());
-        let named = |name: &Name| {
+
+        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let lookup = |name: &Name| {
             if name.as_str() == DEFAULT_DEVICE_POLICY {
                 return Some(self.default_device_policy());
             }
-            catalogued.attachable.as_ref()?.get(name).cloned()
+            catalog_policies.attachable.as_ref()?.get(name).cloned()
         };
         if let [only] = attached {
-            return named(only).unwrap_or_else(Policy::deny_all);
+            return lookup(only).unwrap_or_else(Policy::deny_all);
         }
-        let known = catalogued.unions.lock().get(attached).cloned();
-        if let Some(known) = known {
-            return known;
+
+        let cached = catalog_policies.unions.lock().get(attached).cloned();
+        if let Some(cached) = cached {
+            return cached;
         }
-        let union = Policy::merge(attached.iter().filter_map(named));
-        let mut unions = catalogued.unions.lock();
+
+        let union = Policy::merge(attached.iter().filter_map(lookup));
+        let mut unions = catalog_policies.unions.lock();
         if unions.len() < UNIONS_MAX {
             unions.insert(attached.into(), union.clone());
         }
@@ -180,37 +184,43 @@ impl PolicyResolver {
 
     /// Returns `true` if all these policies exist.
     pub(super) fn has_policies(&self, policies: &[Name]) -> bool {
-        let catalogued = Arc::clone(&self.catalogued.read());
-        let all = catalogued.attachable.as_ref();
+        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let attachable = catalog_policies.attachable.as_ref();
         policies.iter().all(|name| {
             [DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY].contains(&name.as_str())
-                || all.is_some_and(|all| all.get(name).is_some())
+                || attachable.is_some_and(|attachable| attachable.get(name).is_some())
         })
     }
 
     /// Looks up an account. An app in the configuration hides a catalog user of the same name.
     pub(super) fn account(&self, name: &str) -> Option<Account> {
-        let catalogued = Arc::clone(&self.catalogued.read());
-        let Some((password, policy)) = self.users.get(name) else {
-            return catalogued.users.get(&Name::parse(name).ok()?).cloned();
+        let catalog_policies = Arc::clone(&self.catalogued.read());
+        let Some((password_hash, policy)) = self.users.get(name) else {
+            return catalog_policies
+                .users
+                .get(&Name::parse(name).ok()?)
+                .cloned();
         };
-        let of_apps = || {
-            let own = self.app.clone();
-            own.or_else(|| catalogued.named(DEFAULT_APP_POLICY))
+
+        let app_default = || {
+            let configured = self.app.clone();
+            configured
+                .or_else(|| catalog_policies.named(DEFAULT_APP_POLICY))
                 .unwrap_or_else(Policy::app_default)
         };
         let policy = match policy {
             UserPolicy::File(policy) => policy.clone(),
             // An undefined policy allows nothing.
-            UserPolicy::Named(name) => catalogued
+            UserPolicy::Named(name) => catalog_policies
                 .policies
                 .get(name)
                 .cloned()
                 .unwrap_or_else(Policy::deny_all),
-            UserPolicy::AppDefault => of_apps(),
+            UserPolicy::AppDefault => app_default(),
         };
+
         Some(Account {
-            password: Some(Arc::clone(password)),
+            password: Some(Arc::clone(password_hash)),
             policy: Some(policy),
         })
     }
@@ -225,10 +235,10 @@ impl PolicyResolver {
             add(Dependency::Resource(Kind::Group, group.as_str()));
         }
 
-        let catalogued = self.catalogued.read();
+        let catalog_policies = self.catalogued.read();
         let inherited = groups
             .iter()
-            .filter_map(|group| catalogued.of_groups.get(group));
+            .filter_map(|group| catalog_policies.of_groups.get(group));
         let mut policies = inherited.flatten().chain(attached).peekable();
         add(match policies.peek() {
             Some(_) => Dependency::Attachments,
@@ -255,12 +265,12 @@ impl PolicyResolver {
     }
 
     pub(super) fn token_dependencies(&self, name: &str, add: &mut impl FnMut(Dependency<'_>)) {
-        let catalogued = self.catalogued.read();
-        let token = Name::parse(name)
-            .ok()
-            .and_then(|name| Token::from_resource(catalogued.source.get(Kind::Token, &name)?));
+        let catalog_policies = self.catalogued.read();
+        let token = Name::parse(name).ok().and_then(|name| {
+            Token::from_resource(catalog_policies.source.get(Kind::Token, &name)?)
+        });
         if let Some(token) = token {
-            catalogued.user_dependencies(&token.user, add);
+            catalog_policies.user_dependencies(&token.user, add);
             for role in &token.roles {
                 add(Dependency::Resource(Kind::Role, role.as_str()));
             }
@@ -268,20 +278,20 @@ impl PolicyResolver {
     }
 
     pub(super) fn apply_catalog(&self, catalog: &Catalog, invalidations: &Invalidations) {
-        let before = Arc::clone(&self.catalogued.read());
-        let Some(adopted) = before.updated(catalog).map(Arc::new) else {
+        let previous = Arc::clone(&self.catalogued.read());
+        let Some(updated) = previous.updated(catalog).map(Arc::new) else {
             return;
         };
-        *self.catalogued.write() = Arc::clone(&adopted);
+        *self.catalogued.write() = Arc::clone(&updated);
 
-        let changed = |kind| catalog.changed_since(&before.source, kind);
+        let changed = |kind| catalog.changed_since(&previous.source, kind);
         let users = changed(Kind::User);
         let mut tokens = changed(Kind::Token);
         if !users.is_empty() {
-            let of_users = catalog.list(Kind::Token, None).filter(|(_, token)| {
+            let user_tokens = catalog.list(Kind::Token, None).filter(|(_, token)| {
                 Token::from_resource(token).is_some_and(|token| users.contains(&token.user))
             });
-            tokens.extend(of_users.map(|(name, _)| name.clone()));
+            tokens.extend(user_tokens.map(|(name, _)| name.clone()));
         }
 
         let mut accounts = self.account_changes.lock();
@@ -289,9 +299,9 @@ impl PolicyResolver {
             .iter()
             .filter(|name| !self.users.contains_key(name.as_str()))
         {
-            let both = before.users.get(name).zip(adopted.users.get(name));
+            let versions = previous.users.get(name).zip(updated.users.get(name));
             *accounts.entry(name.to_string()).or_default() |=
-                both.is_some_and(|(old, new)| new.password != old.password);
+                versions.is_some_and(|(old, new)| new.password != old.password);
         }
         for name in tokens {
             accounts
@@ -300,7 +310,7 @@ impl PolicyResolver {
         }
 
         drop(accounts);
-        adopted.invalidate_since(&before, invalidations);
+        updated.invalidate_since(&previous, invalidations);
     }
 
     pub(super) fn take_account_changes(&self) -> BTreeMap<String, bool> {
@@ -323,21 +333,22 @@ impl CatalogPolicies {
         }
     }
 
-    fn invalidate_since(&self, before: &Self, invalidations: &Invalidations) {
+    fn invalidate_since(&self, previous: &Self, invalidations: &Invalidations) {
         for kind in [Kind::Policy, Kind::Role] {
-            for name in self.source.changed_since(&before.source, kind) {
+            for name in self.source.changed_since(&previous.source, kind) {
                 // Attaching a policy changes its resource, but not its document.
-                let [old, new] =
-                    [before, self].map(|one| Some(kind.redact(&one.source.get(kind, &name)?.spec)));
+                let [old, new] = [previous, self]
+                    .map(|version| Some(kind.redact(&version.source.get(kind, &name)?.spec)));
                 if old != new {
                     invalidations.add(Dependency::Resource(kind, name.as_str()));
                 }
             }
         }
-        for group in self.of_groups.changed_since(&before.of_groups) {
+
+        for group in self.of_groups.changed_since(&previous.of_groups) {
             invalidations.add(Dependency::Resource(Kind::Group, group.as_str()));
         }
-        if self.attachable.is_some() != before.attachable.is_some() {
+        if self.attachable.is_some() != previous.attachable.is_some() {
             invalidations.add(Dependency::Attachments);
         }
     }
@@ -345,11 +356,9 @@ impl CatalogPolicies {
     /// The state for a later catalog, or `None` if nothing differs. Reads only the resources that changed.
     fn updated(&self, catalog: &Catalog) -> Option<Self> {
         let changed = |kind| catalog.changed_since(&self.source, kind);
-        let (policies, mut roles, mut users) = (
-            changed(Kind::Policy),
-            changed(Kind::Role),
-            changed(Kind::User),
-        );
+        let policies = changed(Kind::Policy);
+        let mut roles = changed(Kind::Role);
+        let mut users = changed(Kind::User);
         let has_groups = catalog.has_group_policies() || !self.of_groups.is_empty();
         let groups = if has_groups {
             changed(Kind::Group)
@@ -357,6 +366,7 @@ impl CatalogPolicies {
             BTreeSet::new()
         };
         let may_attach = may_attach(catalog);
+
         if may_attach == self.attachable.is_some()
             && !self.signing_tokens_differ(catalog)
             && [&policies, &roles, &users, &groups]
@@ -365,13 +375,15 @@ impl CatalogPolicies {
         {
             return None;
         }
+
         let parse = |name: &Name, subject| {
             let document = Kind::Policy.redact(&catalog.get(Kind::Policy, name)?.spec);
             Policy::parse_for(&document, subject).ok()
         };
         let all_for_devices = || {
-            let all = catalog.list(Kind::Policy, None);
-            all.filter_map(|(name, _)| Some((name.clone(), parse(name, Subject::Device)?)))
+            let resources = catalog.list(Kind::Policy, None);
+            resources
+                .filter_map(|(name, _)| Some((name.clone(), parse(name, Subject::Device)?)))
                 .collect()
         };
         let mut next = Self {
@@ -384,11 +396,12 @@ impl CatalogPolicies {
             denials: Mutex::default(),
             users: self.users.clone(),
         };
-        let users_of = |kind, name: &Name, wanted| {
-            let all = catalog
+
+        let dependents = |kind, name: &Name, dependent_kind| {
+            let resources = catalog
                 .required_by(kind, name)
-                .filter(|(kind, _)| *kind == wanted);
-            all.map(|(_, name)| name.clone()).collect::<Vec<_>>()
+                .filter(|(kind, _)| *kind == dependent_kind);
+            resources.map(|(_, name)| name.clone()).collect::<Vec<_>>()
         };
         for name in &policies {
             // A device-only policy does not parse for apps.
@@ -399,12 +412,13 @@ impl CatalogPolicies {
             if name.as_str() == DEFAULT_DEVICE_POLICY {
                 next.device = parse(name, Subject::Device);
             }
-            roles.extend(users_of(Kind::Policy, name, Kind::Role));
+            roles.extend(dependents(Kind::Policy, name, Kind::Role));
         }
+
         users.extend(
             roles
                 .iter()
-                .flat_map(|role| users_of(Kind::Role, role, Kind::User)),
+                .flat_map(|role| dependents(Kind::Role, role, Kind::User)),
         );
         for name in &users {
             let account = next.account(name);
@@ -421,7 +435,7 @@ impl CatalogPolicies {
         let changed = catalog.changed_since(&self.source, Kind::Token);
         let versions = changed
             .iter()
-            .flat_map(|name| [catalog, &self.source].map(|one| one.get(Kind::Token, name)));
+            .flat_map(|name| [catalog, &self.source].map(|version| version.get(Kind::Token, name)));
         versions
             .filter_map(|token| Token::from_resource(token?))
             .any(|token| token.is_for_aws)

@@ -46,8 +46,8 @@ impl ActiveProfiles {
 
     /// Applies the catalog's profiles. Returns `true` if any changed.
     pub(super) fn apply_catalog(&self, catalog: &Catalog) -> bool {
-        let all = catalog.list(catalog::Kind::Profile, None);
-        let revisions: Vec<_> = all.map(|(_, profile)| profile.revision).collect();
+        let resources = catalog.list(catalog::Kind::Profile, None);
+        let revisions: Vec<_> = resources.map(|(_, profile)| profile.revision).collect();
         if revisions == self.profiles.read().0 {
             return false;
         }
@@ -59,20 +59,20 @@ impl ActiveProfiles {
     }
 
     /// Returns the union of two policies, cached so that connections share its patterns.
-    pub(super) fn union(&self, own: &Policy, profile: &Policy) -> Policy {
+    pub(super) fn union(&self, base: &Policy, profile: &Policy) -> Policy {
         let mut unions = self.unions.lock();
-        if let Some([.., both]) = unions
-            .iter()
-            .find(|[one, other, _]| one.ptr_eq(own) && other.ptr_eq(profile))
-        {
-            return both.clone();
+        if let Some([.., merged]) = unions.iter().find(|[cached_base, cached_profile, _]| {
+            cached_base.ptr_eq(base) && cached_profile.ptr_eq(profile)
+        }) {
+            return merged.clone();
         }
+
         if unions.len() >= UNIONS_MAX {
             unions.remove(0);
         }
-        let both = Policy::merge([own.clone(), profile.clone()]);
-        unions.push([own.clone(), profile.clone(), both.clone()]);
-        both
+        let merged = Policy::merge([base.clone(), profile.clone()]);
+        unions.push([base.clone(), profile.clone(), merged.clone()]);
+        merged
     }
 }
 
@@ -80,11 +80,11 @@ impl AccessControl {
     /// The profile whose devices share this certificate.
     pub(super) fn profile_for_shared_certificate(
         &self,
-        bearer: &CertificateIdentity,
+        leaf: &CertificateIdentity,
     ) -> Option<Arc<Profile>> {
         self.profiles
             .all()
-            .by_shared_name(&bearer.common_name)
+            .by_shared_name(&leaf.common_name)
             .cloned()
     }
 
@@ -99,36 +99,42 @@ impl AccessControl {
         &self,
         profile: &Profile,
         client: ClientId,
-        shown: Credentials<'_>,
-        ValidCertificate { bearer, until }: ValidCertificate,
+        credentials: Credentials<'_>,
+        ValidCertificate {
+            bearer: leaf,
+            until: expires_at,
+        }: ValidCertificate,
     ) -> Result<Identity, AuthError> {
-        let refused = |why: &str| denied(client.clone(), Kind::App, &bearer.certificate_id, why);
-        let chain = shown.certificates.unwrap_or_default();
+        let deny = |reason: &str| denied(client.clone(), Kind::App, &leaf.certificate_id, reason);
+        let chain = credentials.certificates.unwrap_or_default();
         if self.requires_registration(chain) {
-            let known = self.resolve_device(&bearer, chain).await;
-            known
+            let resolved = self.resolve_device(&leaf, chain).await;
+            resolved
                 .map_err(|_unreachable| AuthError::Busy)?
-                .map_err(|why| refused(&why))?;
+                .map_err(|reason| deny(&reason))?;
         }
+
         let claimed = profile
             .claimed_device(client.as_str())
             .ok()
-            .filter(|_| !shown.is_assigned);
+            .filter(|_| !credentials.is_assigned);
         let device = claimed.ok_or(AuthError::ClientId)?;
-        self.check_revocation_and_site(&client, &device, &bearer, shown)
+        self.check_revocation_and_site(&client, &device, &leaf, credentials)
             .await?;
+
         let registry = self.registry.get().ok_or(AuthError::Busy)?;
         let is_foreign = registry.is_foreign(profile, &device).await;
         if is_foreign.map_err(|_unreachable| AuthError::Busy)? {
             let name = &profile.name;
-            let why = format!(
+            let reason = format!(
                 "{device} is known as a device of another kind; if that is wrong, give it the attribute `profile: {name}`"
             );
-            return Err(refused(&why));
+            return Err(deny(&reason));
         }
-        let device = Authenticated::device(Credential::Certificate(&bearer, Some(profile)), device);
+
+        let device = Authenticated::device(Credential::Certificate(&leaf, Some(profile)), device);
         Ok(Identity {
-            until: Some(until),
+            until: Some(expires_at),
             profile: Some(ProfileMatch {
                 name: profile.name.clone(),
                 is_shared: true,
@@ -145,36 +151,41 @@ impl AccessControl {
         profile: &Profile,
         (device, row): (DeviceId, Option<Certificate>),
         client: ClientId,
-        shown: Credentials<'_>,
-        ValidCertificate { bearer, until }: ValidCertificate,
+        credentials: Credentials<'_>,
+        ValidCertificate {
+            bearer: leaf,
+            until: expires_at,
+        }: ValidCertificate,
     ) -> Result<Identity, AuthError> {
-        let refused = |why: &str| denied(client.clone(), Kind::App, &bearer.certificate_id, why);
-        let is_assigned = shown.is_assigned || is_sdk_generated_id(client.as_str());
-        let further = match profile.role(&device, &client, is_assigned) {
+        let deny = |reason: &str| denied(client.clone(), Kind::App, &leaf.certificate_id, reason);
+        let is_assigned = credentials.is_assigned || is_sdk_generated_id(client.as_str());
+        let secondary = match profile.role(&device, &client, is_assigned) {
             Role::Device => None,
             Role::Secondary(name) => Some(name),
             Role::Refused(forms) => {
-                return Err(refused(&format!(
+                return Err(deny(&format!(
                     "the certificate belongs to {device}: connect as {forms}"
                 )));
             },
         };
-        self.check_revocation_and_site(&client, &device, &bearer, shown)
+
+        self.check_revocation_and_site(&client, &device, &leaf, credentials)
             .await?;
         // An additional client bypasses the admission check on the device record, so check here.
-        if further.is_some()
+        if secondary.is_some()
             && !self
                 .is_admitted(&device)
                 .await
                 .map_err(|_unreachable| AuthError::Busy)?
         {
-            return Err(refused("the device is not listed"));
+            return Err(deny("the device is not listed"));
         }
+
         // A device ID can match the profile by coincidence, but a custom client ID cannot.
         let is_sure = !is_assigned && client.as_str() != device.as_str();
         let authenticated = Authenticated {
-            credential: Credential::Certificate(&bearer, Some(profile)),
-            client: further.unwrap_or_else(|| device.clone().into()),
+            credential: Credential::Certificate(&leaf, Some(profile)),
+            client: secondary.unwrap_or_else(|| device.clone().into()),
             device: Some(device),
         };
         Ok(Identity {
@@ -183,17 +194,17 @@ impl AccessControl {
                 is_shared: false,
                 is_sure,
             }),
-            until: Some(until),
+            until: Some(expires_at),
             ..self.identity(authenticated, row).await?
         })
     }
 
     /// Returns the policy for a device of a profile. `own` is the policy from its certificate and groups.
-    pub(super) fn profile_policy(&self, profile: &Profile, own: &Policy) -> Policy {
-        if profile.is_shared() && own.ptr_eq(&self.policies.default_device_policy()) {
+    pub(super) fn profile_policy(&self, profile: &Profile, base: &Policy) -> Policy {
+        if profile.is_shared() && base.ptr_eq(&self.policies.default_device_policy()) {
             return profile.policy().clone();
         }
-        self.profiles.union(own, profile.policy())
+        self.profiles.union(base, profile.policy())
     }
 
     /// Reauthorizes an open connection to which a profile applies or applied. Returns `None` for
@@ -201,31 +212,35 @@ impl AccessControl {
     pub(super) fn reauthorize_by_profile(
         &self,
         client: &ClientId,
-        bearer: &CertificateIdentity,
+        leaf: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
-        is_own: bool,
+        has_own_certificate: bool,
     ) -> Option<Reauthorization> {
-        let named = client.as_str().split('.').next()?;
-        let device = DeviceId::parse(named).ok()?;
-        let is_further = is_secondary_client(client, &device);
+        let device_name = client.as_str().split('.').next()?;
+        let device = DeviceId::parse(device_name).ok()?;
+        let is_secondary = is_secondary_client(client, &device);
+
         let profiles = self.profiles.all();
-        let profile = profiles.by_shared_name(&bearer.common_name);
-        let profile = profile.or_else(|| profiles.by_device_name(&device).filter(|_| is_own));
-        let Some(profile) = profile.filter(|one| !is_further || one.has_other_clients()) else {
+        let profile = profiles.by_shared_name(&leaf.common_name);
+        let profile = profile.or_else(|| {
+            profiles
+                .by_device_name(&device)
+                .filter(|_| has_own_certificate)
+        });
+        let Some(profile) =
+            profile.filter(|candidate| !is_secondary || candidate.has_other_clients())
+        else {
             // The profile that allowed a client ID other than the common name is gone.
-            let was_shared = is_own
-                && self
-                    .profiles
-                    .were_shared
-                    .lock()
-                    .contains(&bearer.common_name);
-            let is_renamed = was_shared && bearer.common_name != client.as_str();
-            return (is_further || is_renamed).then_some(Reauthorization::Revoked);
+            let was_shared =
+                has_own_certificate && self.profiles.were_shared.lock().contains(&leaf.common_name);
+            let is_renamed = was_shared && leaf.common_name != client.as_str();
+            return (is_secondary || is_renamed).then_some(Reauthorization::Revoked);
         };
-        if self.revocation_reason(&device, bearer, chain).is_some() {
+
+        if self.revocation_reason(&device, leaf, chain).is_some() {
             return Some(Reauthorization::Revoked);
         }
-        let credential = Credential::Certificate(bearer, Some(profile));
+        let credential = Credential::Certificate(leaf, Some(profile));
         Some(self.cached_permissions(&Authenticated::device(credential, device)))
     }
 

@@ -121,12 +121,14 @@ async fn send_batch(
     if batch.is_empty() {
         return None;
     }
+
     let replies = cluster
         .call_nodes(vec![node], Recheck(batch.clone()), ROUND_TIMEOUT)
         .await;
     if replies.missing.is_empty() {
         return Some(Duration::ZERO);
     }
+
     for change in batch {
         queue.add(change);
     }
@@ -159,14 +161,15 @@ async fn recheck_backlog(cluster: &ClusterService) -> TaskResult {
 async fn recheck_batch(
     cluster: &ClusterService,
     batch: Vec<AccessChange>,
-    limit: Duration,
+    time_limit: Duration,
 ) -> TaskResult {
     if batch.is_empty() {
         return Ok(Next::Scheduled);
     }
+
     let reads: Vec<_> = batch
         .iter()
-        .map(|change| timeout(limit, recheck(cluster, change)))
+        .map(|change| timeout(time_limit, recheck(cluster, change)))
         .collect();
     let results = join_all(reads).await;
 
@@ -219,13 +222,13 @@ async fn recheck_device(
     let connections = cluster.0.broker.connections_of_device(device);
 
     // The shard owner closes the connection that has the device's own ID.
-    let further: Vec<_> = connections
+    let secondary: Vec<_> = connections
         .iter()
-        .filter(|one| one.client().as_str() != device.as_str())
+        .filter(|connection| connection.client().as_str() != device.as_str())
         .collect();
     let needs_record = was_deleted || access.admission == Admission::Listed;
-    if needs_record && !further.is_empty() && !access.registry()?.is_listed(device).await? {
-        further.into_iter().for_each(OpenConnection::disconnect);
+    if needs_record && !secondary.is_empty() && !access.registry()?.is_listed(device).await? {
+        secondary.into_iter().for_each(OpenConnection::disconnect);
     }
 
     if !connections.is_empty() && access.policies.has_group_policies() {
@@ -251,6 +254,7 @@ async fn recheck_certificate(cluster: &ClusterService, id: &CertificateId) -> Re
         .iter()
         .filter(|connection| !has_same_device(connection, &record))
         .for_each(OpenConnection::disconnect);
+
     let attachment = Attachment::from(&record);
     if access.attached.get(id).unwrap_or_default() != AttachedPolicies::from(attachment.clone()) {
         cluster.apply_attachment(attachment).await;

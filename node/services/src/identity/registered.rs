@@ -91,6 +91,7 @@ impl AccessControl {
         {
             return Ok(None);
         }
+
         let _permit = permits.try_acquire().map_err(|_busy| Refused::Overloaded)?;
         let record = self
             .registry
@@ -98,6 +99,7 @@ impl AccessControl {
             .ok_or(Refused::Stopping)?
             .certificate(&id)
             .await?;
+
         if record.is_none() && !is_verified {
             let mut misses = misses.lock();
             if misses.len() >= MISSES_MAX {
@@ -114,17 +116,21 @@ impl AccessControl {
         chain: &[CertificateDer<'static>],
         client: &ClientId,
     ) -> Result<Trust, Refused> {
-        let rejected = |why: &str| Ok(Trust::Rejected(why.to_owned()));
-        let Some(leaf) = chain.first() else {
+        let rejected = |reason: &str| Ok(Trust::Rejected(reason.to_owned()));
+        let Some(leaf_der) = chain.first() else {
             return rejected("the client has no certificate");
         };
+
         let now = self.clock.wall();
         let is_verified = self.authorities.verifies(chain, now);
-        let (valid, record) = match self.find_record(certificate_id(leaf), is_verified).await? {
+        let (valid, record) = match self
+            .find_record(certificate_id(leaf_der), is_verified)
+            .await?
+        {
             Some(record) if record.is_trusted_without_ca() => {
-                let (Ok(bearer), Ok(period)) = (
-                    CertificateIdentity::from_certificate(leaf),
-                    ValidityPeriod::from_certificate(leaf),
+                let (Ok(leaf), Ok(period)) = (
+                    CertificateIdentity::from_certificate(leaf_der),
+                    ValidityPeriod::from_certificate(leaf_der),
                 ) else {
                     return rejected("the certificate has no single common name");
                 };
@@ -134,9 +140,10 @@ impl AccessControl {
                 if period.status_at(now) != ValidityStatus::Valid {
                     return rejected("the certificate has expired, or is not valid yet");
                 }
+
                 (
                     ValidCertificate {
-                        bearer,
+                        bearer: leaf,
                         until: period.expires_at(),
                     },
                     record,
@@ -168,7 +175,8 @@ impl AccessControl {
     /// device take precedence.
     fn follows_policy(&self, record: &Certificate, chain: &[CertificateDer<'_>]) -> bool {
         let names_other_device = || {
-            DeviceId::parse(&record.common_name).is_ok_and(|named| !record.is_attached_to(&named))
+            DeviceId::parse(&record.common_name)
+                .is_ok_and(|named_device| !record.is_attached_to(&named_device))
                 && !self.requires_registration(chain)
         };
         record.is_aws_style()
@@ -188,39 +196,40 @@ impl AccessControl {
     fn is_blocked(
         &self,
         device: Option<&DeviceId>,
-        bearer: &CertificateIdentity,
+        leaf: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> bool {
-        self.has_revoked(&bearer.certificate_id)
-            || device.is_some_and(|device| self.revocation_reason(device, bearer, chain).is_some())
+        self.has_revoked(&leaf.certificate_id)
+            || device.is_some_and(|device| self.revocation_reason(device, leaf, chain).is_some())
     }
 
     pub(super) async fn authenticate_registered(
         &self,
         client: ClientId,
-        shown: Credentials<'_>,
+        credentials: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
-        let chain = shown.certificates.unwrap_or_default();
+        let chain = credentials.certificates.unwrap_or_default();
         let registration = match self.trust(chain, &client).await.map_err(busy)? {
             Trust::Record(registration) => registration,
-            Trust::Ca => return self.authenticate_certificate(client, shown).await,
-            Trust::Rejected(why) => {
+            Trust::Ca => return self.authenticate_certificate(client, credentials).await,
+            Trust::Rejected(reason) => {
                 let id = chain.first().map(|leaf| certificate_id(leaf).to_string());
-                return Err(denied(client, Kind::App, &id.unwrap_or_default(), &why));
+                return Err(denied(client, Kind::App, &id.unwrap_or_default(), &reason));
             },
         };
-        let is_assigned = shown.is_assigned || is_sdk_generated_id(client.as_str());
+
+        let is_assigned = credentials.is_assigned || is_sdk_generated_id(client.as_str());
         let identity = self
-            .registered_identity(&registration, client, shown)
+            .registered_identity(&registration, client, credentials)
             .await?;
         let Some(device) = registration.record.device.as_ref().filter(|_| is_assigned) else {
             return Ok(identity);
         };
 
         // Programs for release 0.3 rely on getting the device's ID while it is free.
-        let is_older = registration.record.client_ids == ClientIdScope::Default;
+        let is_legacy = registration.record.client_ids == ClientIdScope::Default;
         if identity.policy.may_connect(&identity.client)
-            && (!is_older
+            && (!is_legacy
                 || self
                     .is_connected_by_name(device, &identity.principal)
                     .await
@@ -228,8 +237,9 @@ impl AccessControl {
         {
             return Ok(identity);
         }
+
         let as_device = self
-            .registered_identity(&registration, device.clone().into(), shown)
+            .registered_identity(&registration, device.clone().into(), credentials)
             .await?;
         Ok(Identity {
             claim: IdClaim::Assigned,
@@ -247,6 +257,7 @@ impl AccessControl {
             .as_ref()
             .filter(|record| record.kind == Kind::Device)
             .and_then(|record| record.session.as_ref());
+
         Ok(session.is_some_and(|session| {
             session.link == Link::Up
                 && match IdClaim::of(&session.listener) {
@@ -264,7 +275,7 @@ impl AccessControl {
         &self,
         registration: &Registration,
         client: ClientId,
-        shown: Credentials<'_>,
+        credentials: Credentials<'_>,
     ) -> Result<Identity, AuthError> {
         let Registration { valid, record } = registration;
         let mut authenticated = registration.authenticated(client);
@@ -274,11 +285,11 @@ impl AccessControl {
             .map_or(IdClaim::Listener, IdClaim::Device);
         if record.client_ids == ClientIdScope::Any {
             authenticated.device = self
-                .device_by_client_id(&authenticated.client, &valid.bearer, shown)
+                .device_by_client_id(&authenticated.client, &valid.bearer, credentials)
                 .await?;
             claim = IdClaim::Policy;
         } else if let Some(device) = &authenticated.device
-            && !shown.is_assigned
+            && !credentials.is_assigned
             && device.as_str() != authenticated.client.as_str()
             && let Some(predecessor) = self
                 .predecessor(&authenticated.client, device)
@@ -290,13 +301,14 @@ impl AccessControl {
                 predecessor,
             };
         }
+
         let identity = Identity {
             until: Some(valid.until),
             claim,
             is_attached: !record.is_trusted_without_ca(),
             ..self.identity(authenticated, Some(record.clone())).await?
         };
-        self.with_variables(identity, shown).await
+        self.with_variables(identity, credentials).await
     }
 
     /// Returns the certificate of `device` that holds a session of release 0.3. Such a session does not name its device.
@@ -314,6 +326,7 @@ impl AccessControl {
         let Some(holder) = holder else {
             return Ok(None);
         };
+
         let record = registry.certificate(&holder).await?;
         let is_sibling = record.is_some_and(|record| record.device_for(client) == Some(device));
         Ok(is_sibling.then(|| holder.to_string().into()))
@@ -324,33 +337,35 @@ impl AccessControl {
     async fn device_by_client_id(
         &self,
         client: &ClientId,
-        bearer: &CertificateIdentity,
-        shown: Credentials<'_>,
+        leaf: &CertificateIdentity,
+        credentials: Credentials<'_>,
     ) -> Result<Option<DeviceId>, AuthError> {
         let registry = self.registry().map_err(busy)?;
         let Some(device) = client.as_device() else {
             return Ok(None);
         };
-        self.check_revoked(client, &device, bearer, shown.certificates)?;
+        self.check_revoked(client, &device, leaf, credentials.certificates)?;
+
         let record = registry.client(client).await.map_err(busy)?;
         let Some(record) = record.filter(|record| record.kind == Kind::Device) else {
             return Ok(None);
         };
+
         let certificates = registry.certificates_of(&device).await.map_err(busy)?;
-        let has_used_others =
+        let has_used_other_credentials =
             record.version_number.is_some() && record.attributes.unattached_use.is_none();
         if record.attributes.free.contains_key(PROFILE_ATTRIBUTE)
-            || (!record.listed || has_used_others) && certificates.is_empty()
+            || (!record.listed || has_used_other_credentials) && certificates.is_empty()
             || !certificates.iter().all(Certificate::is_aws_style)
         {
-            let why = format!(
+            let reason = format!(
                 "the client ID belongs to the device {device}, which has other credentials: attach this certificate to it"
             );
             return Err(denied(
                 client.clone(),
                 Kind::App,
-                &bearer.certificate_id,
-                &why,
+                &leaf.certificate_id,
+                &reason,
             ));
         }
         Ok(Some(device))
@@ -358,11 +373,11 @@ impl AccessControl {
 
     pub(super) fn reauthorize_registered(
         &self,
-        known: ConnectedClient<'_>,
+        connection: ConnectedClient<'_>,
         context: &Context,
     ) -> Reauthorization {
-        let chain = known.certificates.unwrap_or_default();
-        let bearer = if known.is_attached {
+        let chain = connection.certificates.unwrap_or_default();
+        let leaf = if connection.is_attached {
             self.authorities
                 .validate(chain, self.clock.wall())
                 .ok()
@@ -370,20 +385,21 @@ impl AccessControl {
         } else {
             chain
                 .first()
-                .and_then(|leaf| CertificateIdentity::from_certificate(leaf).ok())
+                .and_then(|der| CertificateIdentity::from_certificate(der).ok())
         };
-        let Some(bearer) = bearer.filter(|bearer| !self.is_blocked(known.device, bearer, chain))
+        let Some(leaf) = leaf.filter(|leaf| !self.is_blocked(connection.device, leaf, chain))
         else {
             return Reauthorization::Revoked;
         };
+
         let thing = match context.thing {
             Some(_) => Thing::Attached,
             None if context.is_detached => Thing::Detached,
             None => Thing::Unattached,
         };
         self.cached_permissions(&Authenticated::connected(
-            Credential::Registered(&bearer, thing),
-            known,
+            Credential::Registered(&leaf, thing),
+            connection,
         ))
     }
 }

@@ -165,34 +165,36 @@ impl AccessControl {
     /// reason why there is no device. Some CAs require registration regardless of the common name.
     pub(super) async fn resolve_device(
         &self,
-        bearer: &CertificateIdentity,
+        leaf: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> Result<Result<(DeviceId, Option<Certificate>), String>, Refused> {
-        let name = &bearer.common_name;
+        let name = &leaf.common_name;
         let device = DeviceId::parse(name);
         if let Ok(device) = &device
             && !self.requires_registration(chain)
         {
             return Ok(Ok((device.clone(), None)));
         }
-        let nobodys = || match &device {
+
+        let no_device_reason = || match &device {
             Ok(_) => "the certificate is not attached to a device".to_owned(),
             Err(_) => format!("the certificate's common name {name:?} is not a valid device ID"),
         };
-        let Ok(id) = bearer.certificate_id.parse() else {
-            return Ok(Err(nobodys()));
+        let Ok(id) = leaf.certificate_id.parse() else {
+            return Ok(Err(no_device_reason()));
         };
+
         let registry = self.registry.get().ok_or(Refused::Stopping)?;
-        let known = registry.certificate(&id).await?;
-        Ok(match known {
-            Some(known) if known.status != Status::Active => {
-                Err(format!("the certificate is {}", known.status))
+        let record = registry.certificate(&id).await?;
+        Ok(match record {
+            Some(record) if record.status != Status::Active => {
+                Err(format!("the certificate is {}", record.status))
             },
-            Some(known) => {
-                let device = known.device.clone().ok_or_else(nobodys);
-                device.map(|device| (device, Some(known)))
+            Some(record) => {
+                let device = record.device.clone().ok_or_else(no_device_reason);
+                device.map(|device| (device, Some(record)))
             },
-            None => Err(nobodys()),
+            None => Err(no_device_reason()),
         })
     }
 }

@@ -18,12 +18,12 @@ use super::{AccessControl, denied};
 /// This node's replica of the revocation list.
 pub trait RevocationList: Send + Sync {
     /// Calls `look` with the list. Updates are blocked meanwhile, so the callback must be short.
-    fn with_revocations(&self, look: &mut dyn FnMut(&Revocations));
+    fn with_revocations(&self, visit: &mut dyn FnMut(&Revocations));
 }
 
 impl RevocationList for RevocationStore {
-    fn with_revocations(&self, look: &mut dyn FnMut(&Revocations)) {
-        self.read(look);
+    fn with_revocations(&self, visit: &mut dyn FnMut(&Revocations)) {
+        self.read(visit);
     }
 }
 
@@ -71,7 +71,8 @@ impl AccessControl {
 
     /// Returns `true` if all existing certificates of the device are revoked.
     pub(crate) fn has_revoked_device(&self, device: &DeviceId) -> bool {
-        let (now, mut is_revoked) = (self.clock.wall(), false);
+        let now = self.clock.wall();
+        let mut is_revoked = false;
         if let Some(list) = self.revoked.get() {
             list.with_revocations(&mut |revoked| {
                 is_revoked = revoked.is_device_banned(device, now);
@@ -84,13 +85,14 @@ impl AccessControl {
     pub(super) fn revocation_reason(
         &self,
         device: &DeviceId,
-        bearer: &CertificateIdentity,
+        leaf: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> Option<RevocationReason> {
         let list = self.revoked.get()?;
-        let id = bearer.certificate_id.parse().ok()?;
+        let id = leaf.certificate_id.parse().ok()?;
         let now = self.clock.wall();
-        let mut refusal = None;
+
+        let mut reason = None;
         list.with_revocations(&mut |revoked| {
             // Reading the certificate costs more than everything else here.
             let not_before = if revoked.devices() > 0 {
@@ -100,28 +102,29 @@ impl AccessControl {
             } else {
                 Timestamp::default()
             };
-            let shown = PresentedCertificate {
+            let presented = PresentedCertificate {
                 id,
                 not_before,
                 device,
             };
-            refusal = revoked.rejection_reason(shown, now);
+            reason = revoked.rejection_reason(presented, now);
         });
-        refusal
+        reason
     }
 
     pub(super) fn check_revoked(
         &self,
         client: &ClientId,
         device: &DeviceId,
-        bearer: &CertificateIdentity,
+        leaf: &CertificateIdentity,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Result<(), AuthError> {
-        match self.revocation_reason(device, bearer, chain.unwrap_or_default()) {
+        match self.revocation_reason(device, leaf, chain.unwrap_or_default()) {
             None => Ok(()),
-            Some(why) => {
-                let (client, id) = (client.clone(), &bearer.certificate_id);
-                Err(denied(client, Kind::Device, id, &why.to_string()))
+            Some(reason) => {
+                let client = client.clone();
+                let id = &leaf.certificate_id;
+                Err(denied(client, Kind::Device, id, &reason.to_string()))
             },
         }
     }
@@ -129,10 +132,10 @@ impl AccessControl {
 
 /// Returns the start of the validity period, or the Unix epoch if it is unreadable.
 fn parse_not_before(certificate: &CertificateDer<'_>) -> Timestamp {
-    let begins =
+    let not_before =
         ValidityPeriod::from_certificate(certificate).map_or(0, |period| period.not_before);
     Timestamp::from_millis(
-        u64::try_from(begins)
+        u64::try_from(not_before)
             .unwrap_or_default()
             .saturating_mul(1000),
     )

@@ -27,13 +27,13 @@ pub(super) fn principal(token: &str) -> String {
 }
 
 /// Returns the name and the secret's hash of the token that opened a connection.
-pub(super) fn token_of(known: ConnectedClient<'_>) -> Option<(&str, &str)> {
-    let name = known.principal.strip_prefix(PRINCIPAL_PREFIX)?;
-    Some((name, secret_hash_of(known)?))
+pub(super) fn token_of(connection: ConnectedClient<'_>) -> Option<(&str, &str)> {
+    let name = connection.principal.strip_prefix(PRINCIPAL_PREFIX)?;
+    Some((name, secret_hash_of(connection)?))
 }
 
-pub(super) fn secret_hash_of(known: ConnectedClient<'_>) -> Option<&str> {
-    known.policy.context()?.values(SECRET_HASH)?.pop()
+pub(super) fn secret_hash_of(connection: ConnectedClient<'_>) -> Option<&str> {
+    connection.policy.context()?.values(SECRET_HASH)?.pop()
 }
 
 impl AccessControl {
@@ -52,6 +52,7 @@ impl AccessControl {
         let (principal, secret) = gatekeeper
             .signer(&url.access_key())
             .map_err(|error| error.to_string())?;
+
         url.verify(secret.reveal(), self.clock.wall())
             .map_err(|error| error.0)?;
         gatekeeper
@@ -75,13 +76,14 @@ impl AccessControl {
         {
             return None;
         }
-        let has_fleet =
+
+        let is_fleet_wide =
             |roles| Permissions::from_roles(&catalog, roles).covers(&Permissions::fleet_wide());
         let names = token.mqtt_policies(&catalog);
         let policy = if names.is_empty() {
             (token.devices.is_none()
-                && has_fleet(&user.roles)
-                && (token.roles.is_empty() || has_fleet(&token.roles)))
+                && is_fleet_wide(&user.roles)
+                && (token.roles.is_empty() || is_fleet_wide(&token.roles)))
             .then(Policy::app_default)?
         } else {
             self.policies.for_app(&names)
@@ -103,6 +105,7 @@ impl AccessControl {
         let secret_hash = self
             .verify_url(url)
             .map_err(|_invalid| AuthError::BadCredentials)?;
+
         let name = url.access_key();
         let credential = Credential::Token {
             name: &name,

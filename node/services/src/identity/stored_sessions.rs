@@ -41,12 +41,13 @@ impl AccessControl {
             ) => return Box::pin(ready(None)),
             (AuthMethod::Password | AuthMethod::ClientId | AuthMethod::Anonymous, _) => "",
         };
-        let bearer = CertificateIdentity {
+
+        let leaf = CertificateIdentity {
             common_name: common_name.to_owned(),
             certificate_id: session.principal.clone(),
             serial: String::new(),
         };
-        Box::pin(Arc::clone(self).stored_policy(rule.identity, client.clone(), bearer))
+        Box::pin(Arc::clone(self).stored_policy(rule.identity, client.clone(), leaf))
     }
 
     /// For every method, `bearer` holds the session's principal.
@@ -54,23 +55,24 @@ impl AccessControl {
         self: Arc<Self>,
         method: AuthMethod,
         client: ClientId,
-        bearer: CertificateIdentity,
+        leaf: CertificateIdentity,
     ) -> Option<Arc<Compiled>> {
         let device = client
             .as_device()
             .filter(|_| method != AuthMethod::Password);
         let profile = self
-            .profile_for_shared_certificate(&bearer)
+            .profile_for_shared_certificate(&leaf)
             .or_else(|| self.profile_for_device(device.as_ref()?));
+
         let credential = match method {
             AuthMethod::Password => Credential::Password {
-                user: &bearer.certificate_id,
+                user: &leaf.certificate_id,
                 fingerprint: None,
             },
             AuthMethod::Anonymous => Credential::Anonymous,
             AuthMethod::ClientId => Credential::ClientId,
             AuthMethod::Certificate | AuthMethod::SharedCertificate if device.is_some() => {
-                Credential::Certificate(&bearer, profile.as_deref())
+                Credential::Certificate(&leaf, profile.as_deref())
             },
             AuthMethod::Certificate
             | AuthMethod::SharedCertificate
@@ -85,7 +87,7 @@ impl AccessControl {
 
         let records = self.fetch_records_with_retry(&authenticated).await?;
         let policy = self.permissions(&authenticated, &records);
-        let policy = policy.unwrap_or_else(|_none| {
+        let policy = policy.unwrap_or_else(|_reason| {
             Policy::deny_all().compile(&Context::new(authenticated.client))
         });
         Some(policy).filter(|policy| policy.unresolved().next().is_none())
@@ -95,7 +97,7 @@ impl AccessControl {
         for _ in 0..ATTEMPTS {
             match self.fetch_records(client, None, false).await {
                 Ok(records) => return Some(records),
-                Err(why) => tracing::debug!(%why, "cannot read a client's policies yet"),
+                Err(error) => tracing::debug!(why = %error, "cannot read a client's policies yet"),
             }
             sleep(RETRY_DELAY).await;
         }

@@ -227,49 +227,56 @@ async fn certificate_expires_on_time_at_every_listener() {
 
 #[tokio::test]
 async fn untrusted_ca_is_rejected() {
-    let house = Fixture::new(Admission::Open);
-    let lamp = house.issue("lamp", NOW);
-    assert!(house.accepts_https(&lamp).await && house.stays_connected(&lamp));
+    let fixture = Fixture::new(Admission::Open);
+    let lamp = fixture.issue("lamp", NOW);
+    assert!(fixture.accepts_https(&lamp).await && fixture.stays_connected(&lamp));
+
     let folder = tempfile::tempdir().unwrap();
-    let another = CertificateAuthority::create(folder.path(), "another", NOW).unwrap();
-    let another = CertificateDer::from_pem_slice(another.certificate().as_bytes()).unwrap();
-    house.access.authorities().replace(&[another], &[]).unwrap();
+    let other_ca = CertificateAuthority::create(folder.path(), "another", NOW).unwrap();
+    let other_ca = CertificateDer::from_pem_slice(other_ca.certificate().as_bytes()).unwrap();
+    fixture
+        .access
+        .authorities()
+        .replace(&[other_ca], &[])
+        .unwrap();
+
     // rustls verified the chain before: the connection is still open.
-    assert!(!house.accepts_https(&lamp).await);
-    let why = refusal(house.connect("own", "lamp", &lamp).await);
-    assert!(why.contains("not trusted any more"), "{why}");
-    assert!(!house.stays_connected(&lamp), "open connections end");
+    assert!(!fixture.accepts_https(&lamp).await);
+    let reason = refusal(fixture.connect("own", "lamp", &lamp).await);
+    assert!(reason.contains("not trusted any more"), "{reason}");
+    assert!(!fixture.stays_connected(&lamp), "open connections end");
 }
 
 #[tokio::test]
 async fn small_clock_skew_is_tolerated() {
-    let house = Fixture::new(Admission::Open);
+    let fixture = Fixture::new(Admission::Open);
     // Certificates are backdated by one hour.
-    let begins_after = |span| house.issue("lamp", NOW + Duration::from_hours(1) + span);
-    let soon = begins_after(CLOCK_SKEW);
-    assert!(house.connect("own", "lamp", &soon).await.is_ok());
-    assert!(house.accepts_https(&soon).await);
-    let later = begins_after(CLOCK_SKEW + Duration::from_secs(1));
-    let why = refusal(house.connect("own", "lamp", &later).await);
-    assert!(why.contains("not valid before"), "{why}");
-    assert!(!house.accepts_https(&later).await);
+    let valid_after = |span| fixture.issue("lamp", NOW + Duration::from_hours(1) + span);
+    let soon = valid_after(CLOCK_SKEW);
+    assert!(fixture.connect("own", "lamp", &soon).await.is_ok());
+    assert!(fixture.accepts_https(&soon).await);
+    let later = valid_after(CLOCK_SKEW + Duration::from_secs(1));
+    let reason = refusal(fixture.connect("own", "lamp", &later).await);
+    assert!(reason.contains("not valid before"), "{reason}");
+    assert!(!fixture.accepts_https(&later).await);
 }
 
 #[tokio::test]
 async fn client_without_an_id_gets_the_common_name() {
-    let house = Fixture::new(Admission::Open);
-    let lamp = house.issue("lamp", NOW);
-    let made_up = "genba1c437abce5de2f55ddf4c64db55683";
-    for client in ["lamp", "", made_up] {
-        let identity = house.connect("own", client, &lamp).await.unwrap();
+    let fixture = Fixture::new(Admission::Open);
+    let lamp = fixture.issue("lamp", NOW);
+    let generated_id = "genba1c437abce5de2f55ddf4c64db55683";
+    for client in ["lamp", "", generated_id] {
+        let identity = fixture.connect("own", client, &lamp).await.unwrap();
         assert_eq!(identity.client.as_str(), "lamp");
         assert!(identity.policy.may_connect(&identity.client));
     }
-    let why = refusal(house.connect("own", "kettle", &lamp).await);
-    assert!(why.contains("belongs to lamp"), "{why}");
+    let reason = refusal(fixture.connect("own", "kettle", &lamp).await);
+    assert!(reason.contains("belongs to lamp"), "{reason}");
+
     // A shared certificate names no device.
-    let cameras = house.issue("cameras", NOW);
-    let nameless = house.connect("fleet", "", &cameras).await;
+    let cameras = fixture.issue("cameras", NOW);
+    let nameless = fixture.connect("fleet", "", &cameras).await;
     assert_eq!(nameless.err(), Some(AuthError::ClientId));
 }
 
@@ -316,41 +323,44 @@ impl RevocationList for TestRevocationList {
 
 #[tokio::test]
 async fn revoked_certificate_is_rejected_at_every_listener() {
-    let house = Fixture::new(Admission::Open);
+    let fixture = Fixture::new(Admission::Open);
     let list = Arc::new(TestRevocationList::default());
-    house
+    fixture
         .access
         .set_revocation_list(Arc::clone(&list) as Arc<dyn RevocationList>);
-    let (lamp, spare) = (house.issue("lamp", NOW), house.issue("lamp", NOW));
-    let cameras = house.issue("cameras", NOW);
-    assert!(house.accepts_https(&lamp).await && house.stays_connected(&lamp));
+    let (lamp, spare) = (fixture.issue("lamp", NOW), fixture.issue("lamp", NOW));
+    let cameras = fixture.issue("cameras", NOW);
+    assert!(fixture.accepts_https(&lamp).await && fixture.stays_connected(&lamp));
+
     for chain in [&lamp, &cameras] {
         let id = CertificateIdentity::from_certificate(&chain[0])
             .unwrap()
             .certificate_id;
-        assert!(!house.access.has_revoked(&id));
+        assert!(!fixture.access.has_revoked(&id));
         let (id, until) = (id.parse().unwrap(), NOW);
         list.0.write().apply(RevocationUpdate::Refuse { id, until });
-        assert!(house.access.has_revoked(&id.to_string()));
+        assert!(fixture.access.has_revoked(&id.to_string()));
     }
-    assert!(!house.accepts_https(&lamp).await && !house.stays_connected(&lamp));
+
+    assert!(!fixture.accepts_https(&lamp).await && !fixture.stays_connected(&lamp));
     for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
-        let why = refusal(house.connect(listener, client, chain).await);
-        assert!(why.contains("revoked or inactive"), "{why}");
+        let reason = refusal(fixture.connect(listener, client, chain).await);
+        assert!(reason.contains("revoked or inactive"), "{reason}");
     }
+
     // Another certificate of the same device is unaffected.
-    assert!(house.connect("own", "lamp", &spare).await.is_ok());
-    assert!(house.accepts_https(&spare).await && house.stays_connected(&spare));
+    assert!(fixture.connect("own", "lamp", &spare).await.is_ok());
+    assert!(fixture.accepts_https(&spare).await && fixture.stays_connected(&spare));
 }
 
 #[tokio::test]
 async fn device_revocation_rejects_old_certificates_but_not_new_ones() {
-    let house = Fixture::new(Admission::Open);
+    let fixture = Fixture::new(Admission::Open);
     let list = Arc::new(TestRevocationList::default());
-    house
+    fixture
         .access
         .set_revocation_list(Arc::clone(&list) as Arc<dyn RevocationList>);
-    let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
+    let (lamp, cameras) = (fixture.issue("lamp", NOW), fixture.issue("cameras", NOW));
     for device in ["lamp", "cam-1"] {
         list.0.write().apply(RevocationUpdate::RefuseDevice {
             device: DeviceId::parse(device).unwrap(),
@@ -358,29 +368,31 @@ async fn device_revocation_rejects_old_certificates_but_not_new_ones() {
             until: NOW + Duration::from_hours(24),
         });
     }
-    let why = refusal(house.connect("own", "lamp", &lamp).await);
-    assert!(why.contains("issued before"), "{why}");
-    assert!(!house.accepts_https(&lamp).await && !house.stays_connected(&lamp));
-    assert!(house.connect("fleet", "cam-1", &cameras).await.is_err());
-    assert!(house.connect("fleet", "cam-2", &cameras).await.is_ok());
-    let renewed = house.issue("lamp", NOW + Duration::from_secs(1));
-    assert!(house.connect("own", "lamp", &renewed).await.is_ok());
-    house.set_time(NOW + Duration::from_hours(24));
-    assert!(house.connect("own", "lamp", &lamp).await.is_ok());
+
+    let reason = refusal(fixture.connect("own", "lamp", &lamp).await);
+    assert!(reason.contains("issued before"), "{reason}");
+    assert!(!fixture.accepts_https(&lamp).await && !fixture.stays_connected(&lamp));
+    assert!(fixture.connect("fleet", "cam-1", &cameras).await.is_err());
+    assert!(fixture.connect("fleet", "cam-2", &cameras).await.is_ok());
+
+    let renewed = fixture.issue("lamp", NOW + Duration::from_secs(1));
+    assert!(fixture.connect("own", "lamp", &renewed).await.is_ok());
+    fixture.set_time(NOW + Duration::from_hours(24));
+    assert!(fixture.connect("own", "lamp", &lamp).await.is_ok());
 }
 
 #[tokio::test]
 async fn certificate_without_a_device_id_uses_its_record() {
-    let house = Fixture::new(Admission::Open);
+    let fixture = Fixture::new(Admission::Open);
     let name = "lamp.example.com".to_owned();
-    let nameless = house.authority.issue_server(&[name], NOW).unwrap();
+    let nameless = fixture.authority.issue_server(&[name], NOW).unwrap();
     let chain = vec![CertificateDer::from_pem_slice(nameless.certificate.as_bytes()).unwrap()];
-    house
+    fixture
         .access
         .set_registry(Arc::new(SingleDeviceRegistry("lamp")));
-    assert!(house.connect("own", "lamp", &chain).await.is_ok());
-    let why = refusal(house.connect("own", "kettle", &chain).await);
-    assert!(why.contains("belongs to lamp"), "{why}");
+    assert!(fixture.connect("own", "lamp", &chain).await.is_ok());
+    let reason = refusal(fixture.connect("own", "kettle", &chain).await);
+    assert!(reason.contains("belongs to lamp"), "{reason}");
 }
 
 /// A registry that returns fixed policies and counts lookups.

@@ -89,6 +89,7 @@ impl ClientCaStore {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(devices.iter().cloned());
         roots.add_parsable_certificates(bootstrap.iter().cloned());
+
         let trusted = TrustedCas {
             verifier: umbel_pki::client_verifier(Arc::new(roots), false).ok(),
             devices: Issuers::from_certificates(devices)?.with_signature_check(has_both),
@@ -96,10 +97,10 @@ impl ClientCaStore {
             certificates: dedup_certificates(devices),
             bootstrap_certificates: dedup_certificates(bootstrap),
         };
-        let before = std::mem::replace(&mut *self.trusted.write(), trusted);
+        let previous = std::mem::replace(&mut *self.trusted.write(), trusted);
 
-        self.invalidate_difference(&before.certificates, devices);
-        self.invalidate_difference(&before.bootstrap_certificates, bootstrap);
+        self.invalidate_difference(&previous.certificates, devices);
+        self.invalidate_difference(&previous.bootstrap_certificates, bootstrap);
         Ok(())
     }
 
@@ -108,8 +109,8 @@ impl ClientCaStore {
         before: &[CertificateDer<'a>],
         after: &[CertificateDer<'a>],
     ) {
-        for (one, other) in [(before, after), (after, before)] {
-            for ca in one.iter().filter(|ca| !other.contains(ca)) {
+        for (cas, other_cas) in [(before, after), (after, before)] {
+            for ca in cas.iter().filter(|ca| !other_cas.contains(ca)) {
                 self.invalidations
                     .add(Dependency::Ca(&RawNames::of(ca).subject));
             }
@@ -137,8 +138,10 @@ impl ClientCaStore {
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
         verifier
             .zip(chain.split_first())
-            .is_some_and(|(verifier, (leaf, above))| {
-                verifier.verify_client_cert(leaf, above, now).is_ok()
+            .is_some_and(|(verifier, (leaf, intermediates))| {
+                verifier
+                    .verify_client_cert(leaf, intermediates, now)
+                    .is_ok()
             })
     }
 
@@ -164,13 +167,13 @@ impl ClientCaStore {
 
 /// Removes duplicates. A CA may be both in `tls.ca` and in the catalog.
 fn dedup_certificates(certificates: &[CertificateDer<'_>]) -> Vec<CertificateDer<'static>> {
-    let mut all: Vec<CertificateDer<'static>> = Vec::new();
-    for one in certificates {
-        if !all.contains(one) {
-            all.push(one.clone().into_owned());
+    let mut unique: Vec<CertificateDer<'static>> = Vec::new();
+    for certificate in certificates {
+        if !unique.contains(certificate) {
+            unique.push(certificate.clone().into_owned());
         }
     }
-    all
+    unique
 }
 
 fn validate_chain(
@@ -178,22 +181,23 @@ fn validate_chain(
     chain: &[CertificateDer<'_>],
     now: Timestamp,
 ) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
-    let bearer = chain
+    let leaf = chain
         .first()
-        .and_then(|leaf| CertificateIdentity::from_certificate(leaf).ok());
+        .and_then(|der| CertificateIdentity::from_certificate(der).ok());
     let period = issuers.period(chain);
-    let (Some(bearer), Ok(period)) = (bearer, period) else {
+    let (Some(leaf), Ok(period)) = (leaf, period) else {
         return Err((None, InvalidCertificate::NoSubject));
     };
     let Some(period) = period else {
-        return Err((Some(bearer), InvalidCertificate::Untrusted));
+        return Err((Some(leaf), InvalidCertificate::Untrusted));
     };
+
     match period.status_at(now) {
         ValidityStatus::Valid => Ok(ValidCertificate {
-            bearer,
+            bearer: leaf,
             until: period.expires_at(),
         }),
-        ValidityStatus::NotYetValid => Err((Some(bearer), InvalidCertificate::NotYetValid(period))),
-        ValidityStatus::Expired => Err((Some(bearer), InvalidCertificate::Expired(period))),
+        ValidityStatus::NotYetValid => Err((Some(leaf), InvalidCertificate::NotYetValid(period))),
+        ValidityStatus::Expired => Err((Some(leaf), InvalidCertificate::Expired(period))),
     }
 }

@@ -28,31 +28,32 @@ struct HourlyUses {
 impl CertificateUses {
     /// Queues the use of a valid certificate.
     pub(super) fn add(&self, id: CertificateId, now: Timestamp) {
-        let (mut all, begins) = (self.0.lock(), floor_to_hour(now));
-        if all.begins != begins || all.seen.len() >= SEEN_MAX {
-            all.begins = begins;
-            all.seen.clear();
+        let mut uses = self.0.lock();
+        let hour_start = floor_to_hour(now);
+        if uses.begins != hour_start || uses.seen.len() >= SEEN_MAX {
+            uses.begins = hour_start;
+            uses.seen.clear();
         }
-        let [first, ..] = id.as_bytes().as_chunks::<8>().0 else {
+        let [id_prefix, ..] = id.as_bytes().as_chunks::<8>().0 else {
             return;
         };
-        if all.due.len() < PENDING_MAX && all.seen.insert(u64::from_le_bytes(*first)) {
-            all.due.push((id, now));
+        if uses.due.len() < PENDING_MAX && uses.seen.insert(u64::from_le_bytes(*id_prefix)) {
+            uses.due.push((id, now));
         }
     }
 
     /// Removes up to `limit` pending uses.
     pub(crate) fn take(&self, limit: usize) -> Vec<(CertificateId, Timestamp)> {
-        let due = &mut self.0.lock().due;
-        let rest = due.split_off(due.len().min(limit));
-        mem::replace(due, rest)
+        let pending = &mut self.0.lock().due;
+        let rest = pending.split_off(pending.len().min(limit));
+        mem::replace(pending, rest)
     }
 
     /// Requeues uses that could not be recorded.
     pub(crate) fn requeue(&self, uses: Vec<(CertificateId, Timestamp)>) {
-        let due = &mut self.0.lock().due;
-        due.extend(uses);
-        due.truncate(PENDING_MAX);
+        let pending = &mut self.0.lock().due;
+        pending.extend(uses);
+        pending.truncate(PENDING_MAX);
     }
 }
 

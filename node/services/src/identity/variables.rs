@@ -24,7 +24,7 @@ impl Source<'_> {
     fn bind(
         self,
         policy: Arc<Compiled>,
-        other: &dyn Fn(&str, Variable<'_>) -> Option<Vec<String>>,
+        resolve_other: &dyn Fn(&str, Variable<'_>) -> Option<Vec<String>>,
     ) -> Arc<Compiled> {
         let Some(mut context) = policy
             .unresolved()
@@ -34,6 +34,7 @@ impl Source<'_> {
         else {
             return policy;
         };
+
         let fields = self
             .chain
             .first()
@@ -42,8 +43,9 @@ impl Source<'_> {
         let resolved = policy.unresolved().filter_map(|name| {
             let variable = Variable::parse(name)?;
             let values = if let Variable::Certificate { field, skip, take } = variable {
-                let all = fields.iter().filter(|(known, _)| known == field);
-                all.skip(skip)
+                let matching = fields.iter().filter(|(field_name, _)| field_name == field);
+                matching
+                    .skip(skip)
                     .take(take)
                     .map(|(_, value)| value.clone())
                     .collect()
@@ -55,10 +57,11 @@ impl Source<'_> {
                         .to_string(),
                 ]
             } else {
-                other(name, variable)?
+                resolve_other(name, variable)?
             };
             Some((Arc::clone(name), values))
         });
+
         context.resolved.extend(resolved);
         policy.rebind(&context)
     }
@@ -102,6 +105,7 @@ impl AccessControl {
             },
             Some(_) | None => None,
         };
+
         let will = connect.and_then(|connect| connect.will_topic);
         Ok(source.bind(policy, &|_, variable| {
             Some(if variable == Variable::ConnectAttributes {
@@ -146,6 +150,7 @@ pub(super) fn carry_over(
                 .collect(),
         )
     });
+
     Some(policy).filter(|policy| {
         policy
             .unresolved()

@@ -31,42 +31,45 @@ const STATUS: &str = "status";
 const SIBLINGS_MAX: usize = 1_000;
 
 impl Importer<'_> {
-    pub(super) async fn copy_certificate(&self, key: &Key, copy: &CertificateCopy) -> ItemResult {
+    pub(super) async fn copy_certificate(&self, key: &Key, source: &CertificateCopy) -> ItemResult {
         let certificates = &self.services.certificates;
-        let parsed = certificates.read(&copy.pem).map_err(invalid)?;
+        let parsed = certificates.read(&source.pem).map_err(invalid)?;
         if parsed.id.to_string() != key.name {
             return Err(invalid(format!("its PEM text has the ID {}", parsed.id)));
         }
+
         let mut loaded = self.load(key).await?;
         let current = self.certificate(key).await?;
         if current.is_none()
             && certificates
                 .revocations
                 .read(|list| list.contains(&parsed.id))
-            && copy.status == Status::Active
+            && source.status == Status::Active
         {
-            let why = "it was deleted in Umbel, and stays rejected: delete it in the source too";
-            return Err(ItemError::Failed(Failure::Skipped(why.to_owned())));
+            let reason = "it was deleted in Umbel, and stays rejected: delete it in the source too";
+            return Err(ItemError::Failed(Failure::Skipped(reason.to_owned())));
         }
 
         let local = current.as_ref().map(local_fields);
-        let wanted = source_fields(copy);
+        let remote = source_fields(source);
         if let Some(current) = current.as_ref().filter(|_| loaded.is_stored()) {
             track_edits(&mut loaded.baseline, current);
         }
-        self.claim(&mut loaded, local.as_ref(), &wanted)?;
+        self.claim(&mut loaded, local.as_ref(), &remote)?;
+
         let mut is_deactivated_by_user = false;
         if let Some(current) = &current {
             if !loaded.is_stored() && !self.overwrites(key) {
-                Box::pin(self.check_attachments(current, copy)).await?;
-                assume_baseline(&mut loaded.baseline, current, &wanted);
+                Box::pin(self.check_attachments(current, source)).await?;
+                assume_baseline(&mut loaded.baseline, current, &remote);
             }
             is_deactivated_by_user = current.status == Status::Inactive
                 && !loaded.baseline.matches(&local_fields(current), STATUS);
-            protect_withdrawals(&mut loaded.baseline, current, copy);
+            protect_withdrawals(&mut loaded.baseline, current, source);
         }
-        let mut report = merge(&mut loaded, local.as_ref(), &wanted);
-        if is_deactivated_by_user && copy.status == Status::Inactive {
+
+        let mut report = merge(&mut loaded, local.as_ref(), &remote);
+        if is_deactivated_by_user && source.status == Status::Inactive {
             // The deactivation remains a change in Umbel, so the source cannot undo it later.
             let active = Fields::from([(STATUS.to_owned(), Status::Active.to_string())]);
             loaded.baseline.set(&active, STATUS);
@@ -75,16 +78,17 @@ impl Importer<'_> {
         if !self.overwrites(key) {
             loaded
                 .baseline
-                .inherit_edits(copy, local.as_ref(), &mut report);
+                .inherit_edits(source, local.as_ref(), &mut report);
         }
 
         let next = self.with_fields(parsed, &report.fields)?;
-        check_skipped_things(current.as_ref(), &next, &copy.skipped_things)?;
+        check_skipped_things(current.as_ref(), &next, &source.skipped_things)?;
         if writes_inline_policy(current.as_ref(), &next) {
             self.require(Kind::Policy, Verb::Write)?;
         }
 
         report.unusable = self.unusable_reason(&next);
+
         let is_imported = current
             .as_ref()
             .is_some_and(|current| current.origin == next.origin);
@@ -156,19 +160,19 @@ impl Importer<'_> {
     async fn check_attachments(
         &self,
         current: &Certificate,
-        copy: &CertificateCopy,
+        source: &CertificateCopy,
     ) -> ItemResult<()> {
         let local = local_fields(current);
-        let wanted = source_fields(copy);
+        let remote = source_fields(source);
         let is_imported = current.origin == Certificate::IMPORTED;
         let loses_nothing = local.iter().all(|(name, document)| {
             name == STATUS
-                || wanted
+                || remote
                     .get(name)
                     .is_some_and(|other| document.is_empty() || other == document)
         });
         let is_compatible =
-            loses_nothing && (local.len() == wanted.len() || current.policies.is_empty());
+            loses_nothing && (local.len() == remote.len() || current.policies.is_empty());
         if is_compatible || is_imported && current.revision <= 1 {
             return Ok(());
         }
@@ -176,17 +180,18 @@ impl Importer<'_> {
         // The client withdraws only imported records after a failure.
         if !is_imported
             && !self.run.dry_run
-            && copy.status.is_refused()
-            && current.status < copy.status
+            && source.status.is_refused()
+            && current.status < source.status
         {
             self.services
                 .certificates
-                .set_status(current.id, copy.status)
+                .set_status(current.id, source.status)
                 .await
                 .map_err(item_error)?;
         }
-        let why = "its policies or things differ from the source, and no import has recorded which side changed: make both equal, or use --overwrite";
-        Err(ItemError::Failed(Failure::Skipped(why.to_owned())))
+
+        let reason = "its policies or things differ from the source, and no import has recorded which side changed: make both equal, or use --overwrite";
+        Err(ItemError::Failed(Failure::Skipped(reason.to_owned())))
     }
 
     pub(super) async fn active_certificate_fields(&self, key: &Key) -> ItemResult<Option<Fields>> {
@@ -216,6 +221,7 @@ impl Importer<'_> {
                 .await
                 .map_err(item_error)?;
         }
+
         // The baseline shows that no user has set this status, so a later import can activate it again.
         current.status = status;
         let fields = local_fields(&current);
@@ -273,16 +279,17 @@ impl Importer<'_> {
     }
 
     async fn store(&self, next: Certificate) -> ItemResult<()> {
-        let by = &self.caller.name;
+        let actor = &self.caller.name;
         let placeholder = next
             .policies
             .iter()
             .find(|name| name.as_str() == NO_PERMISSIONS_POLICY);
         if placeholder.is_some_and(|name| policies::versions(self.services, name).is_none()) {
-            let stored = Box::pin(policies::ensure_placeholder(self.services, by)).await;
-            stored.map_err(|error| item_error(error.into()))?;
+            let result = Box::pin(policies::ensure_placeholder(self.services, actor)).await;
+            result.map_err(|error| item_error(error.into()))?;
         }
-        Box::pin(store_certificate(self.services, next, by))
+
+        Box::pin(store_certificate(self.services, next, actor))
             .await
             .map_err(item_error)
     }
@@ -385,8 +392,8 @@ fn check_skipped_things(
                     .any(|device| device.as_str() == thing.as_str())
         };
         if authenticates(next) && !current.is_some_and(authenticates) {
-            let why = format!("its thing {thing} was not imported");
-            return Err(ItemError::Failed(Failure::Skipped(why)));
+            let reason = format!("its thing {thing} was not imported");
+            return Err(ItemError::Failed(Failure::Skipped(reason)));
         }
     }
     Ok(())
@@ -399,36 +406,36 @@ fn writes_inline_policy(current: Option<&Certificate>, next: &Certificate) -> bo
 }
 
 /// Replaces the missing baseline of an existing record.
-fn assume_baseline(baseline: &mut Baseline, current: &Certificate, wanted: &Fields) {
+fn assume_baseline(baseline: &mut Baseline, current: &Certificate, remote: &Fields) {
     let is_edited = current.revision > 1;
     baseline.set_all(&local_fields(current));
     if current.status.is_refused() && (is_edited || current.origin != Certificate::IMPORTED) {
-        baseline.set(wanted, STATUS);
+        baseline.set(remote, STATUS);
     }
 }
 
 /// Adjusts the baseline, so that a withdrawal on either side wins the merge.
-fn protect_withdrawals(baseline: &mut Baseline, current: &Certificate, copy: &CertificateCopy) {
+fn protect_withdrawals(baseline: &mut Baseline, current: &Certificate, source: &CertificateCopy) {
     let local = local_fields(current);
-    let wanted = source_fields(copy);
-    if !current.status.may_become(copy.status) {
-        baseline.set(&wanted, STATUS);
-    } else if copy.status == Status::Revoked {
+    let remote = source_fields(source);
+    if !current.status.may_become(source.status) {
+        baseline.set(&remote, STATUS);
+    } else if source.status == Status::Revoked {
         baseline.set(&local, STATUS);
     }
 
     let mut granting = baseline.clone();
-    for name in &copy.deny_policies {
+    for name in &source.deny_policies {
         granting.set(&Fields::new(), &format!("{POLICY} {name}"));
     }
-    let only_denies = |name: &str| copy.deny_policies.iter().any(|deny| deny == name);
+    let only_denies = |name: &str| source.deny_policies.iter().any(|deny| deny == name);
 
     // A user has detached all policies that allow something, and a new one must not restore access.
     // A baseline that matches neither side reports it as a conflict.
     if names_in(&local, POLICY).all(|(name, _)| only_denies(name)) && granting.has_any(POLICY) {
-        for name in copy.policies.keys() {
+        for name in source.policies.keys() {
             let field = format!("{POLICY} {name}");
-            if !only_denies(name) && !baseline.matches(&wanted, &field) {
+            if !only_denies(name) && !baseline.matches(&remote, &field) {
                 baseline.set(
                     &Fields::from([(field.clone(), "withheld".to_owned())]),
                     &field,
@@ -438,12 +445,12 @@ fn protect_withdrawals(baseline: &mut Baseline, current: &Certificate, copy: &Ce
     }
 }
 
-fn source_fields(copy: &CertificateCopy) -> Fields {
-    let mut fields = Fields::from([(STATUS.to_owned(), copy.status.to_string())]);
-    for thing in &copy.things {
+fn source_fields(source: &CertificateCopy) -> Fields {
+    let mut fields = Fields::from([(STATUS.to_owned(), source.status.to_string())]);
+    for thing in &source.things {
         fields.insert(format!("{THING} {thing}"), String::new());
     }
-    for (name, document) in &copy.policies {
+    for (name, document) in &source.policies {
         fields.insert(format!("{POLICY} {name}"), document.clone());
     }
     fields
@@ -457,6 +464,7 @@ fn local_fields(certificate: &Certificate) -> Fields {
             document.map(ToString::to_string).unwrap_or_default(),
         )
     });
+
     source_fields(&CertificateCopy {
         pem: String::new(),
         status: certificate.status,

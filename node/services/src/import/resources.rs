@@ -49,7 +49,8 @@ impl Importer<'_> {
         let (kind, name) = parse_key(key)?;
         self.require(kind, access::Verb::Read)?;
         let spec = apply_merge_patch(&JsonObject::default(), &members(spec).map_err(invalid)?);
-        let wanted = fields(kind, &spec);
+        let remote = fields(kind, &spec);
+
         let mut loaded = self.load(key).await?;
         let catalog = self.services.catalog.read(Catalog::clone);
         let current = catalog.get(kind, &name);
@@ -58,8 +59,8 @@ impl Importer<'_> {
         // A missing setting equals an empty one.
         let local = local.or_else(|| (kind == Kind::Setting).then(Fields::new));
 
-        self.claim(&mut loaded, local.as_ref(), &wanted)?;
-        let mut report = merge(&mut loaded, local.as_ref(), &wanted);
+        self.claim(&mut loaded, local.as_ref(), &remote)?;
+        let mut report = merge(&mut loaded, local.as_ref(), &remote);
         let mut result = current.map(|current| current.as_ref().clone());
         if report.has_changed {
             self.require(kind, access::Verb::Write)?;
@@ -111,6 +112,7 @@ impl Importer<'_> {
         if self.run.dry_run || self.require(Kind::Policy, access::Verb::Delete).is_err() {
             return Ok(PreparedDeletions::new());
         }
+
         let names: Vec<Name> = items
             .iter()
             .filter(|item| {
@@ -140,19 +142,20 @@ impl Importer<'_> {
         }
 
         if kind == Kind::Policy {
-            let by = &self.caller.name;
+            let actor = &self.caller.name;
             let holder = match prepared.get(&name) {
-                Some(Ok(unchanged)) => {
-                    let delete = (Verb::Delete, unchanged.clone());
-                    Box::pin(policies::revise(self.services, &name, delete, by))
+                Some(Ok(if_unchanged)) => {
+                    let delete = (Verb::Delete, if_unchanged.clone());
+                    Box::pin(policies::revise(self.services, &name, delete, actor))
                         .await
                         .map_err(catalog_error)?;
                     None
                 },
                 Some(Err(holder)) => Some(*holder),
                 None => {
-                    let deleted = policies::delete(self.services, &name, Conditions::default(), by);
-                    Box::pin(deleted).await.map_err(item_error)?
+                    let deletion =
+                        policies::delete(self.services, &name, Conditions::default(), actor);
+                    Box::pin(deletion).await.map_err(item_error)?
                 },
             };
             return match holder {
@@ -162,6 +165,7 @@ impl Importer<'_> {
                 None => Ok(()),
             };
         }
+
         if kind == Kind::Group {
             self.check_no_policy_holder(&name).await?;
         }
@@ -179,6 +183,7 @@ impl Importer<'_> {
         {
             return Ok(());
         }
+
         let query = Query::parse(&format!("group:\"{group}\""))
             .and_then(|query| catalog.resolve_query(&query));
         let filter = Filter {
@@ -203,6 +208,7 @@ impl Importer<'_> {
                     member.id
                 )));
             }
+
             after = page.next;
             if after.is_none() {
                 return Ok(());
@@ -235,8 +241,8 @@ impl Importer<'_> {
     /// Commits a change, or evaluates it in a dry run. Returns the resulting resource.
     async fn apply(&self, change: Change, requires: &[Key]) -> ItemResult<Option<Resource>> {
         let services = self.services;
-        let granted = Grantor::new(services, &self.caller.rights).check(Grant::Change(&change));
-        granted.map_err(ServiceError::from)?;
+        let grant_check = Grantor::new(services, &self.caller.rights).check(Grant::Change(&change));
+        grant_check.map_err(ServiceError::from)?;
         let change = services
             .catalog
             .prepare(change)
@@ -246,6 +252,7 @@ impl Importer<'_> {
         Box::pin(check_group_change(services, &change))
             .await
             .map_err(catalog_error)?;
+
         if !self.run.dry_run {
             services
                 .catalog
@@ -272,6 +279,7 @@ impl Importer<'_> {
                 catalog.put(kind, &name, Some(placeholder));
             }
         }
+
         let decision = change
             .check_release(services.cluster.0.nodes.oldest_release())
             .and_then(|()| decide(&catalog, &change, services.catalog.revision() + 1, now));
@@ -291,6 +299,7 @@ impl Importer<'_> {
         {
             problems.push(format!("its query does not work: {error}"));
         }
+
         if kind == Kind::Template
             && let Some(template) =
                 TemplateSpec::from_resource(resource).filter(TemplateSpec::is_for_claims)
@@ -317,6 +326,7 @@ fn fields(kind: Kind, spec: &JsonObject) -> Fields {
         .iter()
         .map(|(name, value)| (String::from(&**name), value.to_text()))
         .collect();
+
     // The catalog adds the placeholder when a group loses its last policy. That is no change by a user.
     if kind == Kind::Group
         && let Some(text) = fields.remove("policies")

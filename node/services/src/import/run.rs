@@ -59,12 +59,12 @@ impl From<umbel_actors::Refused> for ItemError {
     }
 }
 
-pub(super) fn invalid(why: impl Display) -> ItemError {
-    ItemError::Failed(Failure::rejected(why))
+pub(super) fn invalid(reason: impl Display) -> ItemError {
+    ItemError::Failed(Failure::rejected(reason))
 }
 
-pub(super) fn retry(why: impl Display) -> ItemError {
-    ItemError::Retry(ServiceError::new(Kind::Overloaded).with_detail(why.to_string()))
+pub(super) fn retry(reason: impl Display) -> ItemError {
+    ItemError::Retry(ServiceError::new(Kind::Overloaded).with_detail(reason.to_string()))
 }
 
 /// A baseline with the text that it replaces.
@@ -131,7 +131,9 @@ impl<'a> Importer<'a> {
                 },
                 SHADOW,
             ) => Box::pin(self.copy_shadow(key, document, thing_type.as_deref())),
-            (Action::Certificate(copy), CERTIFICATE) => Box::pin(self.copy_certificate(key, copy)),
+            (Action::Certificate(certificate), CERTIFICATE) => {
+                Box::pin(self.copy_certificate(key, certificate))
+            },
             (Action::Withdraw(status), CERTIFICATE) => {
                 Box::pin(self.withdraw_certificate(key, *status))
             },
@@ -265,9 +267,9 @@ impl<'a> Importer<'a> {
             _ => self.resource_fields(key)?,
         };
         let Some(local) = local else { return Ok(()) };
-        let kept = |why: &str| {
+        let in_use_error = |reason: &str| {
             invalid(format!(
-                "it stays, because {why}: delete it with `--overwrite {}/{}`, or keep it with `--ignore 'deletion of {}'`",
+                "it stays, because {reason}: delete it with `--overwrite {}/{}`, or keep it with `--ignore 'deletion of {}'`",
                 key.kind, key.name, key.kind
             ))
         };
@@ -278,14 +280,16 @@ impl<'a> Importer<'a> {
         };
         for thing in things {
             if Box::pin(self.has_connected(thing)).await? {
-                return Err(kept(&format!("the device {thing} has connected to Umbel")));
+                return Err(in_use_error(&format!(
+                    "the device {thing} has connected to Umbel"
+                )));
             }
         }
         if key.kind == CERTIFICATE && Box::pin(self.is_certificate_used(key)).await? {
-            return Err(kept("a client has used it with Umbel"));
+            return Err(in_use_error("a client has used it with Umbel"));
         }
         if !baseline.matches_all(&local) {
-            return Err(kept("it has changed in Umbel"));
+            return Err(in_use_error("it has changed in Umbel"));
         }
         Ok(())
     }

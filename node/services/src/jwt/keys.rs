@@ -129,7 +129,7 @@ impl Key {
     fn has_signed(&self, token: &UnverifiedToken<'_>) -> Result<bool, &'static str> {
         let material = self.material.as_ref().map_err(|field| *field)?;
         if let Some(name) = &self.algorithm
-            && Algorithm::find(name).is_none_or(|only| only.name != token.algorithm.name)
+            && Algorithm::find(name).is_none_or(|allowed| allowed.name != token.algorithm.name)
         {
             return Err("alg");
         }

@@ -96,6 +96,7 @@ fn check_header(header: &Value) -> Result<&'static Algorithm, String> {
     if !header["crit"].is_null() || header["b64"] == false {
         return Err("the token's header requires an extension that is not supported".to_owned());
     }
+
     let media_type = header["typ"]
         .as_str()
         .unwrap_or_default()
@@ -106,6 +107,7 @@ fn check_header(header: &Value) -> Result<&'static Algorithm, String> {
             "a token with the `typ` {media_type} is not a credential"
         ));
     }
+
     let name = header["alg"].as_str().unwrap_or_default();
     Algorithm::find(name).ok_or_else(|| {
         format!(
@@ -123,14 +125,15 @@ impl ExpectedClaims<'_> {
         ] {
             let claim = &claims[name];
             if !contains(claim, expected) {
-                let found = claims
+                let actual = claims
                     .get(name)
                     .map_or_else(|| "missing".to_owned(), Value::to_string);
                 return Err(format!(
-                    "the token is {problem}: `{name}` is {found:.QUOTED_CHARS_MAX$}, but must be {expected:?}"
+                    "the token is {problem}: `{name}` is {actual:.QUOTED_CHARS_MAX$}, but must be {expected:?}"
                 ));
             }
         }
+
         if claims["events"].get(LOGOUT_EVENT).is_some() {
             return Err("a logout token is not a credential".to_owned());
         }

@@ -55,16 +55,21 @@ impl ProvisioningLog {
     }
 
     /// Records successful provisioning by claim.
-    pub(super) fn record_provisioned(&self, asker: &Requester, template: &Name, device: &DeviceId) {
+    pub(super) fn record_provisioned(
+        &self,
+        requester: &Requester,
+        template: &Name,
+        device: &DeviceId,
+    ) {
         counter!(PROVISIONING_REQUESTS, "outcome" => "accepted").increment(1);
-        let said =
+        let details =
             json!({ "door": EnrolmentMethod::Claim.as_str(), "template": template.as_str() })
                 .to_string();
-        let entry = self.entry(asker, 200).map(|entry| Entry {
+        let entry = self.entry(requester, 200).map(|entry| Entry {
             name: Some(device.as_str().to_owned()),
             device: Some(device.as_str().to_owned()),
             kind: "device".to_owned(),
-            after: Some(said),
+            after: Some(details),
             ..entry
         });
         self.write(entry.into_iter().collect());
@@ -74,27 +79,29 @@ impl ProvisioningLog {
     /// aggregated into one entry.
     pub(super) fn record_rejected(
         &self,
-        asker: &Requester,
-        door: EnrolmentMethod,
+        requester: &Requester,
+        method: EnrolmentMethod,
         name: Option<&Name>,
-        refusal: &ProvisioningError,
+        error: &ProvisioningError,
     ) {
-        counter!(PROVISIONING_REQUESTS, "outcome" => refusal.code).increment(1);
-        let said = json!({ "door": door.as_str(), "code": refusal.code, "why": refusal.why });
-        let kind = if door == EnrolmentMethod::FirstConnect {
+        counter!(PROVISIONING_REQUESTS, "outcome" => error.code).increment(1);
+
+        let details = json!({ "door": method.as_str(), "code": error.code, "why": error.why });
+        let kind = if method == EnrolmentMethod::FirstConnect {
             "authority"
         } else {
             "template"
         };
-        let entry = self.entry(asker, refusal.status).map(|entry| Entry {
+        let entry = self.entry(requester, error.status).map(|entry| Entry {
             kind: kind.to_owned(),
             name: name.map(Name::to_string),
-            after: Some(said.to_string()),
+            after: Some(details.to_string()),
             ..entry
         });
+
         let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
         let Some(first) = first else { return };
-        tracing::info!(client = %asker.client, address = %asker.address, door = door.as_str(), code = refusal.code, why = refusal.why,
+        tracing::info!(client = %requester.client, address = %requester.address, door = method.as_str(), code = error.code, why = error.why,
             "provisioning request rejected");
         self.write(vec![first]);
         self.schedule_summary();
@@ -103,8 +110,8 @@ impl ProvisioningLog {
     /// Records a just-in-time registration. Without `device`, the certificate awaits activation.
     pub(super) fn record_jit_registration(
         &self,
-        asker: &Requester,
-        authority: &Name,
+        requester: &Requester,
+        ca_name: &Name,
         device: Option<&DeviceId>,
     ) {
         let outcome = if device.is_some() {
@@ -113,10 +120,11 @@ impl ProvisioningLog {
             "waiting"
         };
         counter!(PROVISIONING_REQUESTS, "outcome" => outcome).increment(1);
-        let said = json!({ "door": EnrolmentMethod::FirstConnect.as_str(), "authority": authority.as_str(), "outcome": outcome }).to_string();
+
+        let details = json!({ "door": EnrolmentMethod::FirstConnect.as_str(), "authority": ca_name.as_str(), "outcome": outcome }).to_string();
         let device = device.map(|device| device.as_str().to_owned());
-        let certificate = asker.principal.as_ref().to_owned();
-        let entry = self.entry(asker, 200).map(|entry| Entry {
+        let certificate = requester.principal.as_ref().to_owned();
+        let entry = self.entry(requester, 200).map(|entry| Entry {
             kind: if device.is_some() {
                 "device"
             } else {
@@ -125,7 +133,7 @@ impl ProvisioningLog {
             .to_owned(),
             name: device.clone().or(Some(certificate)),
             device,
-            after: Some(said),
+            after: Some(details),
             ..entry
         });
         self.write(entry.into_iter().collect());
@@ -135,51 +143,59 @@ impl ProvisioningLog {
     pub(super) fn record_f2_request(
         &self,
         device: Option<&DeviceId>,
-        from: Option<IpAddr>,
+        address: Option<IpAddr>,
         outcome: Result<bool, &EnrolmentError>,
     ) {
-        let door = EnrolmentMethod::F2.as_str();
-        let (status, label, said) = match outcome {
-            Ok(true) => (200, "accepted", json!({ "door": door })),
+        let method = EnrolmentMethod::F2.as_str();
+        let (status, label, details) = match outcome {
+            Ok(true) => (200, "accepted", json!({ "door": method })),
             Ok(false) => (
                 200,
                 "accepted",
-                json!({ "door": door, "outcome": "repeated" }),
+                json!({ "door": method, "outcome": "repeated" }),
             ),
-            Err(declined) => (
-                declined.status,
-                declined.code(),
-                json!({ "door": door, "code": declined.code(), "why": declined.why }),
+            Err(error) => (
+                error.status,
+                error.code(),
+                json!({ "door": method, "code": error.code(), "why": error.why }),
             ),
         };
         counter!(PROVISIONING_REQUESTS, "outcome" => label).increment(1);
+
         let device = device.map(|device| device.as_str().to_owned());
         let entry = self.anonymous(status).map(|entry| Entry {
             // Repeats are aggregated per claimed device ID.
             by: device.clone().unwrap_or_default(),
-            address: from,
+            address,
             verb: EnrolmentMethod::F2.verb().to_owned(),
             kind: "device".to_owned(),
             name: device.clone(),
             device: device.clone(),
-            after: Some(said.to_string()),
+            after: Some(details.to_string()),
             ..entry
         });
+
         if outcome == Ok(true) {
             tracing::info!(device, "issued a controller certificate");
             return self.write(entry.into_iter().collect());
         }
+
         let first = entry.and_then(|entry| self.refusals.lock().add(entry.bounded()));
         let Some(first) = first else { return };
-        if let Err(EnrolmentError { why, .. }) = outcome {
-            tracing::info!(device, why, "controller certificate request rejected");
+        if let Err(EnrolmentError { why: reason, .. }) = outcome {
+            tracing::info!(
+                device,
+                why = reason,
+                "controller certificate request rejected"
+            );
         }
         self.write(vec![first]);
         self.schedule_summary();
     }
 
     fn schedule_summary(&self) {
-        let (refusals, services) = (Arc::clone(&self.refusals), Weak::clone(&self.services));
+        let denials = Arc::clone(&self.refusals);
+        let services = Weak::clone(&self.services);
         // The task is short-lived, and there is at most one per tracked rejection.
         drop(tokio::spawn(async move {
             sleep(SUMMARY_DELAY).await;
@@ -187,16 +203,16 @@ impl ProvisioningLog {
                 return;
             };
             let now = Some(services.clock.wall());
-            let sums = refusals.lock().take(now);
-            append_audit(services.as_ref(), sums).await;
+            let summaries = denials.lock().take(now);
+            append_audit(services.as_ref(), summaries).await;
         }));
     }
 
-    fn entry(&self, asker: &Requester, status: u16) -> Option<Entry> {
+    fn entry(&self, requester: &Requester, status: u16) -> Option<Entry> {
         Some(Entry {
-            by: asker.client.as_str().to_owned(),
-            proof: AuditCredential::Certificate(asker.principal.as_ref().to_owned()),
-            address: Some(asker.address),
+            by: requester.client.as_str().to_owned(),
+            proof: AuditCredential::Certificate(requester.principal.as_ref().to_owned()),
+            address: Some(requester.address),
             ..self.anonymous(status)?
         })
     }
@@ -205,10 +221,11 @@ impl ProvisioningLog {
         let at = self.services.upgrade()?.clock.wall();
         let number = self.count.fetch_add(1, Ordering::Relaxed);
         let origin = self.origin;
-        let stamp = AuditId { at, origin, number };
+        let audit_id = AuditId { at, origin, number };
+
         Some(Entry {
-            request: stamp.text(),
-            stamp,
+            request: audit_id.text(),
+            stamp: audit_id,
             by: String::new(),
             proof: AuditCredential::Nothing,
             address: None,

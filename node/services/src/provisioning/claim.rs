@@ -32,73 +32,74 @@ use crate::{certificates::EnrolmentMethod, identity::Claimant};
 impl ProvisioningService {
     async fn handle_claim(
         &self,
-        asker: &Requester,
+        requester: &Requester,
         topic: &ProvisioningTopic,
         payload: &Bytes,
     ) -> ProvisioningResponse {
-        let done = self.serve(asker, topic, payload).await;
-        let is_accepted = done.is_ok();
-        let answer = done.unwrap_or_else(|refusal| {
+        let result = self.serve(requester, topic, payload).await;
+        let is_accepted = result.is_ok();
+        let body = result.unwrap_or_else(|error| {
             let template = match &topic.step {
                 Step::CreateKeys | Step::SignRequest => None,
                 Step::Register(name) => Some(name),
             };
             self.journal
-                .record_rejected(asker, EnrolmentMethod::Claim, template, &refusal);
-            refusal.body()
+                .record_rejected(requester, EnrolmentMethod::Claim, template, &error);
+            error.body()
         });
         ProvisioningResponse {
             is_accepted,
-            payload: payload::write(topic.format, &answer),
+            payload: payload::write(topic.format, &body),
         }
     }
 
     async fn serve(
         &self,
-        asker: &Requester,
+        requester: &Requester,
         topic: &ProvisioningTopic,
         payload: &Bytes,
     ) -> Result<Value, ProvisioningError> {
         if !self
             .issuer
             .access
-            .requires_device_certificates(&asker.listener)
-            || asker.principal.parse::<CertificateId>().is_err()
+            .requires_device_certificates(&requester.listener)
+            || requester.principal.parse::<CertificateId>().is_err()
         {
-            let why = "only a bootstrap certificate can provision a device here: add its CA with \
+            let reason = "only a bootstrap certificate can provision a device here: add its CA with \
                        `umbel ca import NAME --bootstrap`";
-            return Err(ProvisioningError::new(403, "AccessDenied", why));
+            return Err(ProvisioningError::new(403, "AccessDenied", reason));
         }
-        self.check_rate_limit(asker, &topic.step)?;
-        let said = &payload::read(topic.format, payload)
-            .map_err(|why| ProvisioningError::bad_payload(&why))?;
+        self.check_rate_limit(requester, &topic.step)?;
+
+        let body = &payload::read(topic.format, payload)
+            .map_err(|reason| ProvisioningError::bad_payload(&reason))?;
         match &topic.step {
             Step::CreateKeys => self.issue_pending_certificate(None).await,
             Step::SignRequest => {
-                let member = "certificateSigningRequest";
-                let request = said.get(member).and_then(Value::as_str);
-                let request = request.ok_or_else(|| missing(member))?;
-                let request = SigningRequest::read(request.as_bytes()).map_err(|error| {
+                let field = "certificateSigningRequest";
+                let csr = body.get(field).and_then(Value::as_str);
+                let csr = csr.ok_or_else(|| missing(field))?;
+                let csr = SigningRequest::read(csr.as_bytes()).map_err(|error| {
                     ProvisioningError::new(
                         400,
                         "InvalidCertificateSigningRequest",
                         error.to_string(),
                     )
                 })?;
-                self.issue_pending_certificate(Some(&request)).await
+                self.issue_pending_certificate(Some(&csr)).await
             },
-            Step::Register(template) => self.register(asker, template, said).await,
+            Step::Register(template) => self.register(requester, template, body).await,
         }
     }
 
     /// Issues a pending certificate and its ownership token.
     async fn issue_pending_certificate(
         &self,
-        request: Option<&SigningRequest>,
+        csr: Option<&SigningRequest>,
     ) -> Result<Value, ProvisioningError> {
-        let (id, issued) = self.issuer.issue_pending(request).await?;
-        let sealer = self.issuer.signers.cipher();
-        let token = sealer.and_then(|sealer| token::make(&sealer, id, self.issuer.signers.now()));
+        let (id, issued) = self.issuer.issue_pending(csr).await?;
+        let cipher = self.issuer.signers.cipher();
+        let token = cipher.and_then(|cipher| token::make(&cipher, id, self.issuer.signers.now()));
         let token = token.ok_or_else(|| {
             ProvisioningError::new(
                 500,
@@ -106,38 +107,40 @@ impl ProvisioningService {
                 "this node does not know the key of its cluster yet; try again",
             )
         })?;
-        let mut answer = json!({
+
+        let mut response = json!({
             "certificateId": id.to_string(),
             "certificatePem": issued.certificate.pem,
             "certificateOwnershipToken": token,
         });
-        if let (Some(key), Value::Object(members)) = (issued.key, &mut answer) {
-            members.insert("privateKey".to_owned(), key.into());
+        if let (Some(key), Value::Object(fields)) = (issued.key, &mut response) {
+            fields.insert("privateKey".to_owned(), key.into());
         }
-        Ok(answer)
+        Ok(response)
     }
 
     /// Registers a device from a template.
     async fn register(
         &self,
-        asker: &Requester,
+        requester: &Requester,
         name: &Name,
-        said: &Map<String, Value>,
+        body: &Map<String, Value>,
     ) -> Result<Value, ProvisioningError> {
-        let bound = Claimant::from_client_id(&asker.client).template;
-        if let Some(other) = bound.filter(|other| *other != name.as_str()) {
-            let why = format!("the certificate is for the template `{other}` only");
-            return Err(ProvisioningError::new(403, "AccessDenied", why));
+        let bound_template = Claimant::from_client_id(&requester.client).template;
+        if let Some(other) = bound_template.filter(|other| *other != name.as_str()) {
+            let reason = format!("the certificate is for the template `{other}` only");
+            return Err(ProvisioningError::new(403, "AccessDenied", reason));
         }
+
         let template = self.template(name, Template::is_for_claims)?;
-        let known = self.certificate_for_token(said).await?;
-        let mut parameters = parse_parameters(said)?;
+        let certificate = self.certificate_for_token(body).await?;
+        let mut parameters = parse_parameters(body)?;
         if let Some(hook) = &template.hook {
             let candidate = Candidate {
-                asker,
+                asker: requester,
                 template: name,
-                certificate: known.id,
-                pem: &known.pem,
+                certificate: certificate.id,
+                pem: &certificate.pem,
             };
             parameters = self
                 .issuer
@@ -145,10 +148,11 @@ impl ProvisioningService {
                 .authorize(hook, &candidate, parameters)
                 .await?;
         }
-        let claimed = template.resolve_claim(&known.id.to_string(), parameters);
-        let described = claimed.map_err(|why| invalid(why.to_string()))?;
-        let thing = &described.thing;
-        if known
+
+        let result = template.resolve_claim(&certificate.id.to_string(), parameters);
+        let resolved = result.map_err(|reason| invalid(reason.to_string()))?;
+        let thing = &resolved.thing;
+        if certificate
             .device
             .as_ref()
             .is_some_and(|device| *device != thing.name)
@@ -157,14 +161,16 @@ impl ProvisioningService {
                 "the token was used for another device",
             ));
         }
-        let (device, renewal) = (&thing.name, self.renewal(asker).await?);
-        let holds_name = self.holds_unused_name(asker, device).await?;
-        self.apply(name, &described, known, renewal, holds_name)
+
+        let device = &thing.name;
+        let renewal = self.renewal(requester).await?;
+        let holds_name = self.holds_unused_name(requester, device).await?;
+        self.apply(name, &resolved, certificate, renewal, holds_name)
             .await?;
-        self.journal.record_provisioned(asker, name, device);
+        self.journal.record_provisioned(requester, name, device);
         Ok(json!({
             "thingName": device.as_str(),
-            "deviceConfiguration": described.configuration,
+            "deviceConfiguration": resolved.configuration,
         }))
     }
 
@@ -188,15 +194,16 @@ impl ProvisioningService {
     }
 
     /// Returns the renewal if the client connected with a device certificate.
-    async fn renewal(&self, asker: &Requester) -> Result<Option<Renewal>, ProvisioningError> {
+    async fn renewal(&self, requester: &Requester) -> Result<Option<Renewal>, ProvisioningError> {
         // An app chooses its client ID, so that ID proves nothing.
-        let device = asker
+        let device = requester
             .client
             .as_device()
-            .filter(|_| asker.kind == umbel_core::device::Kind::Device);
-        let (Some(device), Ok(id)) = (device, asker.principal.parse()) else {
+            .filter(|_| requester.kind == umbel_core::device::Kind::Device);
+        let (Some(device), Ok(id)) = (device, requester.principal.parse()) else {
             return Ok(None);
         };
+
         let replaces = self.issuer.predecessor_by_id(id, &device).await?;
         // A policy can allow the ID of any device, but only an attachment proves to be that device.
         let record = self.issuer.router.certificate(&id).await?;
@@ -208,26 +215,28 @@ impl ProvisioningService {
     /// Resolves an ownership token to its certificate.
     async fn certificate_for_token(
         &self,
-        said: &Map<String, Value>,
+        body: &Map<String, Value>,
     ) -> Result<Certificate, ProvisioningError> {
-        let token = said
+        let token = body
             .get("certificateOwnershipToken")
             .and_then(Value::as_str);
         let token = token.ok_or_else(|| {
             ProvisioningError::bad_token("`certificateOwnershipToken` is missing")
         })?;
+
         let now = self.issuer.signers.now();
-        let sealer = self.issuer.signers.cipher();
-        let id = sealer.and_then(|sealer| token::open(&sealer, token, now));
+        let cipher = self.issuer.signers.cipher();
+        let id = cipher.and_then(|cipher| token::open(&cipher, token, now));
         let id = id.ok_or_else(|| {
             ProvisioningError::bad_token(
                 "the ownership token was not issued by this cluster, or is older than an hour",
             )
         })?;
-        let known = self.issuer.router.certificate(&id).await?;
-        let known = known.ok_or_else(|| certificate_deleted(id))?;
-        match (known.status, &known.device) {
-            (Status::PendingActivation, _) | (Status::Active, Some(_)) => Ok(known),
+
+        let certificate = self.issuer.router.certificate(&id).await?;
+        let certificate = certificate.ok_or_else(|| certificate_deleted(id))?;
+        match (certificate.status, &certificate.device) {
+            (Status::PendingActivation, _) | (Status::Active, Some(_)) => Ok(certificate),
             (status, _) => Err(ProvisioningError::bad_token(&format!(
                 "the certificate is now {status}"
             ))),
@@ -235,34 +244,43 @@ impl ProvisioningService {
     }
 
     /// Applies the rate limit before parsing, so that malformed requests count too.
-    fn check_rate_limit(&self, asker: &Requester, step: &Step) -> Result<(), ProvisioningError> {
-        let (pace, named) = match step {
+    fn check_rate_limit(
+        &self,
+        requester: &Requester,
+        step: &Step,
+    ) -> Result<(), ProvisioningError> {
+        let (limiter, named_template) = match step {
             Step::CreateKeys | Step::SignRequest => (&self.certificates, None),
             Step::Register(name) => (
                 &self.registrations,
                 self.template(name, Template::is_for_claims).ok(),
             ),
         };
-        let most = named.map(|template| template.per_minute).or_else(|| {
-            self.issuer.signers.read_catalog(|catalog| {
-                let all = catalog.list(Kind::Template, None);
-                let all = all.filter_map(|(_, template)| Template::from_resource(template));
-                let enabled = all.filter(Template::is_for_claims);
-                enabled.map(|template| template.per_minute).max()
-            })
-        });
-        let most = most.ok_or_else(|| {
-            let why = "no provisioning template is enabled: apply one with `enabled: true`";
-            ProvisioningError::new(404, "ResourceNotFound", why)
+
+        let limit = named_template
+            .map(|template| template.per_minute)
+            .or_else(|| {
+                self.issuer.signers.read_catalog(|catalog| {
+                    let templates = catalog.list(Kind::Template, None);
+                    let templates =
+                        templates.filter_map(|(_, template)| Template::from_resource(template));
+                    let enabled = templates.filter(Template::is_for_claims);
+                    enabled.map(|template| template.per_minute).max()
+                })
+            });
+        let limit = limit.ok_or_else(|| {
+            let reason = "no provisioning template is enabled: apply one with `enabled: true`";
+            ProvisioningError::new(404, "ResourceNotFound", reason)
         })?;
-        if self.try_acquire(pace, &asker.principal, most) {
+
+        if self.try_acquire(limiter, &requester.principal, limit) {
             return Ok(());
         }
-        let why = format!(
+        let reason = format!(
             "too many requests with the certificate {}: try again in a minute, or raise `per_minute` of the template",
-            asker.principal
+            requester.principal
         );
-        Err(ProvisioningError::new(429, "Throttled", why))
+        Err(ProvisioningError::new(429, "Throttled", reason))
     }
 }
 
@@ -270,19 +288,19 @@ fn certificate_deleted(id: CertificateId) -> ProvisioningError {
     ProvisioningError::bad_token(&format!("the certificate {id} was deleted"))
 }
 
-fn missing(member: &str) -> ProvisioningError {
-    ProvisioningError::bad_payload(&format!("`{member}` is missing"))
+fn missing(field: &str) -> ProvisioningError {
+    ProvisioningError::bad_payload(&format!("`{field}` is missing"))
 }
 
-fn invalid(why: impl Into<String>) -> ProvisioningError {
-    ProvisioningError::new(400, "InvalidParameters", why)
+fn invalid(reason: impl Into<String>) -> ProvisioningError {
+    ProvisioningError::new(400, "InvalidParameters", reason)
 }
 
 /// Parses the template parameters of a request.
 fn parse_parameters(
-    said: &Map<String, Value>,
+    body: &Map<String, Value>,
 ) -> Result<BTreeMap<String, String>, ProvisioningError> {
-    let parameters = match said.get("parameters") {
+    let parameters = match body.get("parameters") {
         None | Some(Value::Null) => return Ok(BTreeMap::new()),
         Some(Value::Object(parameters)) if parameters.len() <= PARAMETERS_MAX => parameters,
         Some(Value::Object(_)) => {
@@ -292,7 +310,8 @@ fn parse_parameters(
         },
         Some(_) => return Err(invalid("`parameters` must be an object")),
     };
-    let read = parameters.iter().map(|(name, value)| {
+
+    let entries = parameters.iter().map(|(name, value)| {
         let value = value.as_str();
         let value = value.filter(|value| value.len() <= PARAMETER_BYTES_MAX);
         let value = value.ok_or_else(|| {
@@ -302,26 +321,26 @@ fn parse_parameters(
         })?;
         Ok((name.clone(), value.to_owned()))
     });
-    read.collect()
+    entries.collect()
 }
 
 impl Provisioning for ProvisioningHandle {
     fn provision(
         &self,
-        asker: Requester,
+        requester: Requester,
         topic: ProvisioningTopic,
         payload: Bytes,
     ) -> BoxFuture<'static, ProvisioningResponse> {
-        let office = self.0.upgrade();
+        let service = self.0.upgrade();
         Box::pin(async move {
-            if let Some(office) = office {
-                return office.handle_claim(&asker, &topic, &payload).await;
+            if let Some(service) = service {
+                return service.handle_claim(&requester, &topic, &payload).await;
             }
-            let refusal =
+            let error =
                 ProvisioningError::new(500, "InternalError", "this node is stopping; try again");
             ProvisioningResponse {
                 is_accepted: false,
-                payload: payload::write(topic.format, &refusal.body()),
+                payload: payload::write(topic.format, &error.body()),
             }
         })
     }

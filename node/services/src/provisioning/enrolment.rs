@@ -82,11 +82,11 @@ pub enum CertificateSource {
 impl CertificateSource {
     /// The caller checks inline policies by their documents.
     fn catalog_policies(&self) -> Vec<Name> {
-        let Self::Pending(waiting) = self else {
+        let Self::Pending(pending) = self else {
             return Vec::new();
         };
-        let inline = &waiting.certificate.inline_policies;
-        let names = waiting.policies.iter();
+        let inline = &pending.certificate.inline_policies;
+        let names = pending.policies.iter();
         names
             .filter(|name| !inline.contains_key(*name))
             .cloned()
@@ -103,63 +103,72 @@ pub struct Enrolled {
 /// Authorizes the request, writes the device record and returns the certificate.
 pub async fn enrol(
     services: &Arc<Services>,
-    proof: &EnrolmentCredential,
-    wish: EnrolmentRequest,
+    credential: &EnrolmentCredential,
+    enrolment: EnrolmentRequest,
 ) -> Result<Enrolled, ServiceError> {
     let EnrolmentRequest {
         device,
-        paper,
-        said,
-        door,
-    } = wish;
-    let signers = &services.issuer;
+        paper: source,
+        said: attributes,
+        door: method,
+    } = enrolment;
+    let issuer = &services.issuer;
+
     for _ in 0..ATTEMPTS {
         let current = services.devices.get(&device).await?;
         let subject = (&device, current.as_ref());
-        let before = find_prior_enrolment(signers, proof, subject, &paper).await?;
-        let (patch, next) =
-            plan_enrolment(services.as_ref(), proof, subject, &said, before.is_repeat)?;
-        if matches!(proof, EnrolmentCredential::Bootstrap(_)) {
+        let prior = find_prior_enrolment(issuer, credential, subject, &source).await?;
+        let (patch, next) = plan_enrolment(
+            services.as_ref(),
+            credential,
+            subject,
+            &attributes,
+            prior.is_repeat,
+        )?;
+
+        if matches!(credential, EnrolmentCredential::Bootstrap(_)) {
             Box::pin(check_unprovisioned(services, subject)).await?;
         }
-        let policies = paper.catalog_policies();
-        authorize(services.as_ref(), proof, subject, &next, &policies).await?;
-        check_not_imported(services, proof, subject, before.is_repeat).await?;
-        keep_placeholder_effective(services, &before, door).await?;
-        let signed = match &paper {
+        let policies = source.catalog_policies();
+        authorize(services.as_ref(), credential, subject, &next, &policies).await?;
+        check_not_imported(services, credential, subject, prior.is_repeat).await?;
+        keep_placeholder_effective(services, &prior, method).await?;
+
+        let signed = match &source {
             CertificateSource::New {
-                request,
-                authority,
+                request: csr,
+                authority: ca_name,
                 validity,
             } => {
-                let signing = signers.sign(SigningOrder {
+                let signing = issuer.sign(SigningOrder {
                     device: device.clone(),
-                    request: request.clone(),
+                    request: csr.clone(),
                     site: next.site,
-                    authority: authority.clone(),
-                    validity: permitted_validity(services, proof, *validity)?,
-                    replaces: before.certificate,
-                    door,
+                    authority: ca_name.clone(),
+                    validity: permitted_validity(services, credential, *validity)?,
+                    replaces: prior.certificate,
+                    door: method,
                 });
                 Either::Left(signing.await?)
             },
-            CertificateSource::Pending(waiting) => Either::Right(waiting),
+            CertificateSource::Pending(pending) => Either::Right(pending),
         };
+
         match write(services.as_ref(), &device, current.as_ref(), patch).await {
             Ok(_) => {
                 let certificate = match signed {
                     Either::Left(signed) => signed,
                     // Activate last. The client already holds the certificate, and must not gain a
                     // device ID that another client won.
-                    Either::Right(waiting) => signers.hand_out(&device, waiting).await?,
+                    Either::Right(pending) => issuer.hand_out(&device, pending).await?,
                 };
-                let is_renewal = matches!(proof, EnrolmentCredential::Renewal(..));
+                let is_renewal = matches!(credential, EnrolmentCredential::Renewal(..));
                 if !is_renewal {
                     spawn_record_enrolment(
                         services,
-                        signers.fresh(),
+                        issuer.fresh(),
                         device,
-                        own_key_id(proof, &paper),
+                        own_key_id(credential, &source),
                     );
                 }
                 return Ok(Enrolled {
@@ -171,6 +180,7 @@ pub async fn enrol(
             Err(error) => return Err(error.into()),
         }
     }
+
     Err(devices::contention_problem())
 }
 
@@ -194,7 +204,7 @@ fn permitted_validity(
 /// Rejects the claim of a device that was provisioned on AWS and has not connected yet.
 async fn check_not_imported(
     services: &Services,
-    proof: &EnrolmentCredential,
+    credential: &EnrolmentCredential,
     (device, current): (&DeviceId, Option<&DeviceView>),
     is_repeat: bool,
 ) -> Result<(), ServiceError> {
@@ -202,7 +212,8 @@ async fn check_not_imported(
         let marker = current.record.attributes.free.get(ENROLLMENT_ATTRIBUTE);
         marker.is_none_or(|marker| marker != ENROLLMENT_ALLOWED)
     });
-    let is_claim = matches!(proof, EnrolmentCredential::Bootstrap(_)) && !is_repeat;
+    let is_claim = matches!(credential, EnrolmentCredential::Bootstrap(_)) && !is_repeat;
+
     if is_claim && is_protected && services.fleet.has_certificates() {
         let certificates = Box::pin(services.fleet.certificates_of(device)).await?;
         if certificates.iter().any(Certificate::is_trusted_without_ca) {
@@ -216,26 +227,28 @@ async fn check_not_imported(
 /// attributes.
 pub fn plan_enrolment(
     services: &Services,
-    proof: &EnrolmentCredential,
+    credential: &EnrolmentCredential,
     (device, current): (&DeviceId, Option<&DeviceView>),
-    said: &EnrollmentAttributes,
-    is_its_own: bool,
+    attributes: &EnrollmentAttributes,
+    is_repeat: bool,
 ) -> Result<(Bytes, Attributes), ServiceError> {
-    let signers = &services.issuer;
-    let facts = EnrollmentContext {
+    let issuer = &services.issuer;
+    let context = EnrollmentContext {
         record: current.map(|current| current.record.as_ref()),
-        admission: signers.admission(),
-        is_fresh: signers.fresh().has(device),
-        is_its_own,
+        admission: issuer.admission(),
+        is_fresh: issuer.fresh().has(device),
+        is_its_own: is_repeat,
     };
-    let patch = provisioning::authorize_enrollment(proof.to_core(), device, said, facts)?;
-    let now = current
-        .map(|now| now.record.attributes.clone())
+    let patch =
+        provisioning::authorize_enrollment(credential.to_core(), device, attributes, context)?;
+
+    let existing = current
+        .map(|existing| existing.record.attributes.clone())
         .unwrap_or_default();
-    let next = now
+    let next = existing
         .patched(&patch)
-        .map_err(|why| EditError::Invalid(why.to_string()))?;
-    devices::validate_attributes(services, &now, &next)?;
+        .map_err(|error| EditError::Invalid(error.to_string()))?;
+    devices::validate_attributes(services, &existing, &next)?;
     Ok((patch, next))
 }
 
@@ -258,9 +271,10 @@ pub async fn check_unprovisioned(
 
     // The certificate of an interrupted enrollment must not prevent the retry.
     let certificates = services.issuer.router.certificates_of(device).await?;
-    let is_provisioned = certificates.iter().any(|one| {
-        matches!(one.status, Status::Active | Status::Inactive)
-            && (one.is_trusted_without_ca() || OPERATOR_ORIGINS.contains(&one.origin.as_str()))
+    let is_provisioned = certificates.iter().any(|certificate| {
+        matches!(certificate.status, Status::Active | Status::Inactive)
+            && (certificate.is_trusted_without_ca()
+                || OPERATOR_ORIGINS.contains(&certificate.origin.as_str()))
     });
     if is_provisioned {
         return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
@@ -271,14 +285,14 @@ pub async fn check_unprovisioned(
 /// Checks that the certificate gives the caller no access that the caller lacks.
 pub async fn authorize(
     services: &Services,
-    proof: &EnrolmentCredential,
+    credential: &EnrolmentCredential,
     (device, current): (&DeviceId, Option<&DeviceView>),
     next: &Attributes,
     policies: &[Name],
 ) -> Result<(), ServiceError> {
-    match proof {
-        EnrolmentCredential::User(rights) => {
-            let grantor = Grantor::new(services, rights);
+    match credential {
+        EnrolmentCredential::User(permissions) => {
+            let grantor = Grantor::new(services, permissions);
             grantor.check_record(device, current, next).await?;
             Ok(grantor.check_certificate((device, current), next, policies)?)
         },
@@ -305,8 +319,8 @@ async fn write(
             return services.devices.create(device, patch).await;
         };
         let revision = Some(current.record.revision);
-        let written = services.devices.patch(device, patch, revision).await;
-        devices::ensure_listed(services, device, written).await
+        let result = services.devices.patch(device, patch, revision).await;
+        devices::ensure_listed(services, device, result).await
     })
     .await
 }
@@ -322,14 +336,14 @@ impl EnrolmentCredential {
 }
 
 impl From<ProvisioningDeniedError> for ServiceError {
-    fn from(refusal: ProvisioningDeniedError) -> Self {
-        let kind = match refusal {
+    fn from(error: ProvisioningDeniedError) -> Self {
+        let kind = match error {
             ProvisioningDeniedError::Foreign(_)
             | ProvisioningDeniedError::Name(EnrollmentDeniedError::Unlisted) => Kind::Forbidden,
             ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken)
             | ProvisioningDeniedError::Different(_) => Kind::Conflict,
         };
-        Self::new(kind).with_detail(refusal.to_string())
+        Self::new(kind).with_detail(error.to_string())
     }
 }
 
@@ -337,27 +351,29 @@ impl From<ProvisioningDeniedError> for ServiceError {
 /// no certificate and must be able to retry.
 fn spawn_record_enrolment(
     services: &Arc<Services>,
-    fresh: &RecentEnrolments,
+    recent_enrolments: &RecentEnrolments,
     device: DeviceId,
     key: String,
 ) {
-    let note = enrollment_marker(services.clock.wall(), &key);
-    fresh.add(device.clone(), key);
-    let (fresh, services) = (fresh.clone(), Arc::clone(services));
+    let marker = enrollment_marker(services.clock.wall(), &key);
+    recent_enrolments.add(device.clone(), key);
+
+    let recent_enrolments = recent_enrolments.clone();
+    let services = Arc::clone(services);
     // The detached task ends after a bounded number of attempts.
     drop(tokio::spawn(async move {
         for _ in 0..RECORD_ATTEMPTS {
-            if try_record_enrolment(services.as_ref(), &device, &note).await {
+            if try_record_enrolment(services.as_ref(), &device, &marker).await {
                 break;
             }
             sleep(RETRY_DELAY).await;
         }
-        fresh.forget(&device);
+        recent_enrolments.forget(&device);
     }));
 }
 
-async fn try_record_enrolment(services: &Services, device: &DeviceId, note: &str) -> bool {
-    let patch = json!({ "attributes": { ENROLLMENT_ATTRIBUTE: note } }).to_string();
+async fn try_record_enrolment(services: &Services, device: &DeviceId, marker: &str) -> bool {
+    let patch = json!({ "attributes": { ENROLLMENT_ATTRIBUTE: marker } }).to_string();
     match services.devices.patch(device, patch.into(), None).await {
         Ok(_) | Err(EditError::NotFound) => true,
         Err(error) => {
@@ -370,21 +386,21 @@ async fn try_record_enrolment(services: &Services, device: &DeviceId, note: &str
 /// Provisions the device, attaches the certificate, and returns its PEM.
 pub async fn assign(
     services: &Arc<Services>,
-    rights: &Arc<Permissions>,
+    permissions: &Arc<Permissions>,
     device: DeviceId,
-    said: EnrollmentAttributes,
-    waiting: PendingCertificate,
+    attributes: EnrollmentAttributes,
+    pending: PendingCertificate,
 ) -> Result<String, ServiceError> {
-    let wish = EnrolmentRequest {
+    let request = EnrolmentRequest {
         device,
-        paper: CertificateSource::Pending(Box::new(waiting)),
-        said,
+        paper: CertificateSource::Pending(Box::new(pending)),
+        said: attributes,
         door: "aws",
     };
     let enrolled = enrol(
         services,
-        &EnrolmentCredential::User(Arc::clone(rights)),
-        wish,
+        &EnrolmentCredential::User(Arc::clone(permissions)),
+        request,
     )
     .await?;
     Ok(enrolled.certificate.pem)
@@ -393,40 +409,38 @@ pub async fn assign(
 /// Runs the checks of [`assign`] without changing anything.
 pub async fn check_assignment(
     services: &Services,
-    rights: &Arc<Permissions>,
+    permissions: &Arc<Permissions>,
     device: &DeviceId,
-    said: &EnrollmentAttributes,
+    attributes: &EnrollmentAttributes,
     policies: &[Name],
 ) -> Result<(), ServiceError> {
-    let (proof, current) = (
-        EnrolmentCredential::User(Arc::clone(rights)),
-        services.devices.get(device).await?,
-    );
+    let credential = EnrolmentCredential::User(Arc::clone(permissions));
+    let current = services.devices.get(device).await?;
     let subject = (device, current.as_ref());
-    let (_, next) = plan_enrolment(services, &proof, subject, said, false)?;
-    authorize(services, &proof, subject, &next, policies).await
+    let (_, next) = plan_enrolment(services, &credential, subject, attributes, false)?;
+    authorize(services, &credential, subject, &next, policies).await
 }
 
 /// Provisions `device` with a pending certificate. The client authenticated as the device
 /// `renewing`, or else with a manufacturer's certificate.
 pub async fn claim(
     services: &Arc<Services>,
-    renewing: Option<DeviceId>,
+    renewing_device: Option<DeviceId>,
     device: DeviceId,
-    said: EnrollmentAttributes,
-    waiting: PendingCertificate,
+    attributes: EnrollmentAttributes,
+    pending: PendingCertificate,
 ) -> Result<(), EnrolmentError> {
-    let wish = EnrolmentRequest {
+    let request = EnrolmentRequest {
         device,
-        paper: CertificateSource::Pending(Box::new(waiting)),
-        said,
+        paper: CertificateSource::Pending(Box::new(pending)),
+        said: attributes,
         door: "claim",
     };
-    let proof = renewing.map_or(EnrolmentCredential::Bootstrap(None), |own| {
-        EnrolmentCredential::Renewal(own, None)
+    let credential = renewing_device.map_or(EnrolmentCredential::Bootstrap(None), |device_id| {
+        EnrolmentCredential::Renewal(device_id, None)
     });
-    let enrolled = enrol(services, &proof, wish).await;
-    enrolled.map(drop).map_err(EnrolmentError::from)
+    let result = enrol(services, &credential, request).await;
+    result.map(drop).map_err(EnrolmentError::from)
 }
 
 /// A rejected provisioning request.

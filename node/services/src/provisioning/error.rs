@@ -15,23 +15,27 @@ pub(super) struct ProvisioningError {
 }
 
 impl ProvisioningError {
-    pub(super) fn new(status: u16, code: &'static str, why: impl Into<String>) -> Self {
-        let why = why.into();
-        Self { status, code, why }
+    pub(super) fn new(status: u16, code: &'static str, reason: impl Into<String>) -> Self {
+        let reason = reason.into();
+        Self {
+            status,
+            code,
+            why: reason,
+        }
     }
 
-    pub(super) fn bad_payload(why: &str) -> Self {
-        let why = format!("the payload cannot be read: {why}");
-        Self::new(400, "InvalidPayload", why)
+    pub(super) fn bad_payload(reason: &str) -> Self {
+        let reason = format!("the payload cannot be read: {reason}");
+        Self::new(400, "InvalidPayload", reason)
     }
 
-    pub(super) fn bad_token(why: &str) -> Self {
-        let why = format!("{why}: start again with a new certificate");
-        Self::new(400, "InvalidCertificateOwnershipToken", why)
+    pub(super) fn bad_token(reason: &str) -> Self {
+        let reason = format!("{reason}: start again with a new certificate");
+        Self::new(400, "InvalidCertificateOwnershipToken", reason)
     }
 
-    fn internal(why: impl Into<String>) -> Self {
-        Self::new(500, "InternalError", why)
+    fn internal(reason: impl Into<String>) -> Self {
+        Self::new(500, "InternalError", reason)
     }
 
     /// Returns the error payload for the device.
@@ -41,33 +45,33 @@ impl ProvisioningError {
 }
 
 impl From<Refused> for ProvisioningError {
-    fn from(refused: Refused) -> Self {
-        Self::internal(format!("{refused}; try again"))
+    fn from(error: Refused) -> Self {
+        Self::internal(format!("{error}; try again"))
     }
 }
 
 impl From<catalog::Refused> for ProvisioningError {
-    fn from(refused: catalog::Refused) -> Self {
-        if let catalog::Refused::Rejected(why) = refused {
-            return Self::new(400, "InvalidParameters", why.to_string());
+    fn from(error: catalog::Refused) -> Self {
+        if let catalog::Refused::Rejected(reason) = error {
+            return Self::new(400, "InvalidParameters", reason.to_string());
         }
-        Self::internal(format!("{refused}; try again"))
+        Self::internal(format!("{error}; try again"))
     }
 }
 
 impl From<IssuanceError> for ProvisioningError {
-    fn from(unsigned: IssuanceError) -> Self {
-        match unsigned {
-            IssuanceError::Storage(refused) => refused.into(),
+    fn from(error: IssuanceError) -> Self {
+        match error {
+            IssuanceError::Storage(cause) => cause.into(),
             IssuanceError::NoCa(_) | IssuanceError::UnknownCa(_) | IssuanceError::Failed(_) => {
-                Self::internal(unsigned.to_string())
+                Self::internal(error.to_string())
             },
         }
     }
 }
 
 impl From<EnrolmentError> for ProvisioningError {
-    fn from(declined: EnrolmentError) -> Self {
-        Self::new(declined.status.min(500), declined.code(), declined.why)
+    fn from(error: EnrolmentError) -> Self {
+        Self::new(error.status.min(500), error.code(), error.why)
     }
 }

@@ -75,28 +75,32 @@ impl F2Issuer {
         };
         let store = self.issuer.router.controllers().ok_or_else(too_old)?;
         let site = self.admit(&store, mac).await?;
-        let sealer = self
+        let cipher = self
             .issuer
             .signers
             .ensure_cipher()
             .await
-            .map_err(|why| declined(503, why))?;
+            .map_err(|error| declined(503, error))?;
+
         let lock = self
             .locks
             .get(usize::from(ShardId::for_key(&mac.to_string(), LOCKS).0));
-        let _turn = lock.expect("the stripe index is in range").lock().await;
-        let (key, mut is_new) = (Key::Certificate(mac), false);
+        let _guard = lock.expect("the stripe index is in range").lock().await;
+
+        let key = Key::Certificate(mac);
+        let mut is_new = false;
         for _ in 0..ATTEMPTS_MAX {
-            let before = store.get(key).await.map_err(busy)?;
-            if let Some(Record::Certificate(issued)) = &before
-                && let Some(credentials) = self.valid_credentials(mac, issued, &sealer).await?
+            let stored = store.get(key).await.map_err(busy)?;
+            if let Some(Record::Certificate(issued)) = &stored
+                && let Some(credentials) = self.valid_credentials(mac, issued, &cipher).await?
             {
                 return Ok((credentials, is_new));
             }
             is_new = self
-                .replace(&store, mac, before, site.as_deref(), &sealer)
+                .replace(&store, mac, stored, site.as_deref(), &cipher)
                 .await?;
         }
+
         Err(declined(
             500,
             "a newly issued certificate is not valid: check whether its CA has expired",
@@ -116,27 +120,29 @@ impl F2Issuer {
                 "all certificates of this controller are revoked, until an operator readmits it",
             ));
         }
-        let known = self.issuer.router.device(&device).await.map_err(busy)?;
-        let is_listed = known.as_ref().is_some_and(|known| known.record.listed);
+
+        let view = self.issuer.router.device(&device).await.map_err(busy)?;
+        let is_listed = view.as_ref().is_some_and(|view| view.record.listed);
         if self.issuer.admission() == Admission::Listed && !is_listed {
             return Err(declined(
                 403,
                 "only registered devices are admitted: import the metadata of this controller first",
             ));
         }
-        let Some(known) = known else {
+        let Some(view) = view else {
             return Ok(None);
         };
+
         // Other devices may use a MAC address as their ID, and the key would grant their
         // permissions.
-        let said = &known.record.attributes;
-        let is_controller = match said
+        let attributes = &view.record.attributes;
+        let is_controller = match attributes
             .free
             .get(device::PROFILE_ATTRIBUTE)
-            .or(said.device_type.as_ref())
+            .or(attributes.device_type.as_ref())
         {
-            Some(what) => what == CONTROLLER_TYPE,
-            None if known.record.presence == Presence::Never => true,
+            Some(profile) => profile == CONTROLLER_TYPE,
+            None if view.record.presence == Presence::Never => true,
             None => store
                 .get(Key::Certificate(mac))
                 .await
@@ -149,7 +155,7 @@ impl F2Issuer {
                 "the device of this name is not known as a controller: its type or profile must be `f2`",
             ));
         }
-        Ok(said.site.clone())
+        Ok(attributes.site.clone())
     }
 
     /// Returns `None` if the certificate must be replaced: it is expired or revoked, its CA is
@@ -158,30 +164,33 @@ impl F2Issuer {
         &self,
         mac: Mac,
         stored: &IssuedCertificate,
-        sealer: &SecretCipher,
+        cipher: &SecretCipher,
     ) -> Result<Option<Credentials>, EnrolmentError> {
         let der = CertificateDer::from_pem_slice(stored.certificate.as_bytes())
-            .map_err(|why| declined(500, why))?;
+            .map_err(|error| declined(500, error))?;
         let issuer = CertificateDer::from(stored.issuer.clone());
-        let row = certificates::parse_certificate_record(&der, std::slice::from_ref(&issuer))
-            .map_err(|why| declined(500, why))?;
-        let end = ValidityPeriod::from_certificate(&der)
-            .map_err(|why| declined(500, why))?
+        let record = certificates::parse_certificate_record(&der, std::slice::from_ref(&issuer))
+            .map_err(|error| declined(500, error))?;
+        let not_after = ValidityPeriod::from_certificate(&der)
+            .map_err(|error| declined(500, error))?
             .not_after;
-        let expires_at = Timestamp::from_millis(u64::try_from(end).unwrap_or_default() * 1000);
-        let mut trusted = self.issuer.authorities();
-        let is_known = trusted.contains(&issuer)
+        let expires_at =
+            Timestamp::from_millis(u64::try_from(not_after).unwrap_or_default() * 1000);
+
+        let mut trusted_cas = self.issuer.authorities();
+        let is_known = trusted_cas.contains(&issuer)
             || self
                 .issuer
                 .signers
                 .catalog_cas()
                 .iter()
-                .any(|one| one.certificate == issuer);
-        let key = sealer.decrypt(&encryption_context(mac), &stored.sealed_key);
+                .any(|ca| ca.certificate == issuer);
+        let key = cipher.decrypt(&encryption_context(mac), &stored.sealed_key);
         let Some(key) = key.filter(|_| is_known && self.issuer.signers.now() < expires_at) else {
             return Ok(None);
         };
-        match self.ensure_registered(mac, row).await? {
+
+        match self.ensure_registered(mac, record).await? {
             Status::Active => {},
             Status::Revoked => return Ok(None),
             Status::Inactive | Status::PendingActivation => {
@@ -191,11 +200,12 @@ impl F2Issuer {
                 ));
             },
         }
-        trusted.retain(|other| *other != issuer);
+
+        trusted_cas.retain(|other| *other != issuer);
         Ok(Some(Credentials {
             certificate: stored.certificate.clone(),
             key,
-            authorities: [issuer].iter().chain(&trusted).map(pem).collect(),
+            authorities: [issuer].iter().chain(&trusted_cas).map(pem).collect(),
             expires_at,
         }))
     }
@@ -205,28 +215,30 @@ impl F2Issuer {
     async fn ensure_registered(
         &self,
         mac: Mac,
-        row: Certificate,
+        record: Certificate,
     ) -> Result<Status, EnrolmentError> {
-        let (router, id) = (&self.issuer.router, row.id);
-        if let Some(known) = router.certificate(&id).await.map_err(busy)? {
-            return Ok(known.status);
+        let router = &self.issuer.router;
+        let id = record.id;
+        if let Some(existing) = router.certificate(&id).await.map_err(busy)? {
+            return Ok(existing.status);
         }
         // The record was deleted, but the revocation remains.
         if self.issuer.access.has_revoked(&id.to_string()) {
             return Ok(Status::Revoked);
         }
-        let row = Certificate {
+
+        let record = Certificate {
             device: Some(mac.device()),
             origin: EnrolmentMethod::F2.as_str().to_owned(),
-            ..row
+            ..record
         };
         match router
-            .put_certificate(row, CertificatePrecondition::Nothing)
+            .put_certificate(record, CertificatePrecondition::Nothing)
             .await
         {
             // Another node has just done the same.
             Ok(_) | Err(CertificateError::Conflict(_)) => Ok(Status::Active),
-            Err(CertificateError::Refused(why)) => Err(busy(why)),
+            Err(CertificateError::Refused(error)) => Err(busy(error)),
         }
     }
 
@@ -237,7 +249,7 @@ impl F2Issuer {
         mac: Mac,
         before: Option<Record>,
         site: Option<&str>,
-        sealer: &SecretCipher,
+        cipher: &SecretCipher,
     ) -> Result<bool, EnrolmentError> {
         let key = self
             .issuer
@@ -245,31 +257,35 @@ impl F2Issuer {
             .generate(KeyKind::Rsa2048)
             .await
             .map_err(map_signing_error)?;
+
         // A new cluster imports its first CA shortly after its ports open.
-        let until = Instant::now() + CA_WAIT_TIMEOUT;
-        while self.issuer.signers.catalog_cas().is_empty() && Instant::now() < until {
+        let deadline = Instant::now() + CA_WAIT_TIMEOUT;
+        while self.issuer.signers.catalog_cas().is_empty() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
+
         let signed = key
             .signing_request()
             .map_err(SignError::from)
-            .and_then(|request| {
+            .and_then(|csr| {
                 self.issuer.signers.sign(&IssueRequest {
                     device: Some(&mac.device()),
-                    request: Some(&request),
+                    request: Some(&csr),
                     authority: None,
                     site,
                     life: self.valid_for,
                 })
             });
-        let signed = signed.map_err(|why| declined(500, why))?;
-        let sealed_key = sealer.encrypt(&encryption_context(mac), &key.pem());
+        let signed = signed.map_err(|error| declined(500, error))?;
+
+        let sealed_key = cipher.encrypt(&encryption_context(mac), &key.pem());
         let issued = IssuedCertificate {
             certificate: signed.certificate.pem,
             sealed_key: sealed_key.ok_or_else(|| declined(500, "the key cannot be encrypted"))?,
             issuer: signed.issuer.to_vec(),
         };
-        let (key, after) = (Key::Certificate(mac), Some(Record::Certificate(issued)));
+        let key = Key::Certificate(mac);
+        let after = Some(Record::Certificate(issued));
         store
             .swap(Change { key, before, after })
             .await
@@ -280,21 +296,21 @@ impl F2Issuer {
     pub fn issue(
         &self,
         mac: Mac,
-        from: Option<IpAddr>,
+        address: Option<IpAddr>,
     ) -> BoxFuture<'_, Result<Credentials, EnrolmentError>> {
         Box::pin(async move {
-            let issued = Box::pin(self.credentials(mac)).await;
-            let outcome = issued.as_ref().map(|(_, is_new)| *is_new);
+            let result = Box::pin(self.credentials(mac)).await;
+            let outcome = result.as_ref().map(|(_, is_new)| *is_new);
             self.journal
-                .record_f2_request(Some(&mac.device()), from, outcome);
-            issued.map(|(credentials, _)| credentials)
+                .record_f2_request(Some(&mac.device()), address, outcome);
+            result.map(|(credentials, _)| credentials)
         })
     }
 
     /// Records a request without a valid MAC address.
-    pub fn malformed(&self, why: &str, from: Option<IpAddr>) {
+    pub fn malformed(&self, reason: &str, address: Option<IpAddr>) {
         self.journal
-            .record_f2_request(None, from, Err(&declined(400, why)));
+            .record_f2_request(None, address, Err(&declined(400, reason)));
     }
 }
 
@@ -303,20 +319,23 @@ fn encryption_context(mac: Mac) -> String {
     format!("controller/{mac}/key")
 }
 
-fn declined(status: u16, why: impl std::fmt::Display) -> EnrolmentError {
-    let why = why.to_string();
-    EnrolmentError { status, why }
+fn declined(status: u16, reason: impl std::fmt::Display) -> EnrolmentError {
+    let reason = reason.to_string();
+    EnrolmentError {
+        status,
+        why: reason,
+    }
 }
 
-fn busy(why: Refused) -> EnrolmentError {
-    declined(503, format!("{why}: try again"))
+fn busy(error: Refused) -> EnrolmentError {
+    declined(503, format!("{error}: try again"))
 }
 
-fn map_signing_error(why: IssuanceError) -> EnrolmentError {
-    match why {
-        IssuanceError::Storage(refused) => busy(refused),
+fn map_signing_error(error: IssuanceError) -> EnrolmentError {
+    match error {
+        IssuanceError::Storage(cause) => busy(cause),
         IssuanceError::NoCa(_) | IssuanceError::UnknownCa(_) | IssuanceError::Failed(_) => {
-            declined(500, why)
+            declined(500, error)
         },
     }
 }

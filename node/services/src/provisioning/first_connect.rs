@@ -32,173 +32,193 @@ use crate::{
 const RETRIES_PER_MINUTE: u64 = 10;
 
 impl ProvisioningService {
-    async fn receive(&self, newcomer: JitRequest<'_>) -> JitOutcome {
-        let registrar = self.issuer.signers.registering_ca(newcomer.chain);
-        let (Some(registrar), Some(leaf)) = (registrar, newcomer.chain.first()) else {
+    async fn receive(&self, request: JitRequest<'_>) -> JitOutcome {
+        let ca = self.issuer.signers.registering_ca(request.chain);
+        let (Some(ca), Some(leaf)) = (ca, request.chain.first()) else {
             return JitOutcome::Pending("its CA has just changed".to_owned());
         };
-        let asker = build_requester(newcomer, leaf);
-        let received = self.try_provision_jit(&registrar, &asker, leaf).await;
-        received.unwrap_or_else(|refusal| {
+
+        let requester = build_requester(request, leaf);
+        let result = self.try_provision_jit(&ca, &requester, leaf).await;
+        result.unwrap_or_else(|error| {
             self.journal.record_rejected(
-                &asker,
+                &requester,
                 EnrolmentMethod::FirstConnect,
-                Some(&registrar.name),
-                &refusal,
+                Some(&ca.name),
+                &error,
             );
-            match refusal.status {
-                403 => JitOutcome::Rejected(refusal.why),
-                _ => JitOutcome::Pending(refusal.why),
+            match error.status {
+                403 => JitOutcome::Rejected(error.why),
+                _ => JitOutcome::Pending(error.why),
             }
         })
     }
 
     async fn try_provision_jit(
         &self,
-        registrar: &RegisteringCa,
-        asker: &Requester,
+        ca: &RegisteringCa,
+        requester: &Requester,
         leaf: &CertificateDer<'static>,
     ) -> Result<JitOutcome, ProvisioningError> {
-        let found = self
+        let existing = self
             .issuer
             .router
             .certificate(&certificate_id(leaf))
             .await?;
-        let is_new = found.is_none();
-        let known = match found {
-            Some(known) => known,
-            None => self.register_pending(registrar, leaf).await?,
+        let is_new = existing.is_none();
+        let certificate = match existing {
+            Some(certificate) => certificate,
+            None => self.register_pending(ca, leaf).await?,
         };
-        if known.status != Status::PendingActivation {
-            return Ok(final_outcome(&known));
+
+        if certificate.status != Status::PendingActivation {
+            return Ok(final_outcome(&certificate));
         }
-        if !is_new && !self.try_acquire(&self.registrations, &asker.principal, RETRIES_PER_MINUTE) {
-            return Ok(pending_outcome(&known));
+        if !is_new
+            && !self.try_acquire(
+                &self.registrations,
+                &requester.principal,
+                RETRIES_PER_MINUTE,
+            )
+        {
+            return Ok(pending_outcome(&certificate));
         }
-        let rules = &registrar.first_connect;
+
+        let rules = &ca.first_connect;
         // Leave certificates alone that were registered in another way.
-        let is_ours = rules.registers() && known.origin == ORIGIN_FIRST_CONNECT;
-        if let Some(recipe) = rules.recipe.as_ref().filter(|_| is_ours) {
+        let is_ours = rules.registers() && certificate.origin == ORIGIN_FIRST_CONNECT;
+        if let Some(template) = rules.recipe.as_ref().filter(|_| is_ours) {
             return self
-                .provision_from_template(registrar, asker, recipe, (known, leaf))
+                .provision_from_template(ca, requester, template, (certificate, leaf))
                 .await;
         }
+
         if is_new {
             self.journal
-                .record_jit_registration(asker, &registrar.name, None);
+                .record_jit_registration(requester, &ca.name, None);
         }
-        self.publish_registration(registrar, &known, asker.address)
+        self.publish_registration(ca, &certificate, requester.address)
             .await;
-        Ok(pending_outcome(&known))
+        Ok(pending_outcome(&certificate))
     }
 
     /// Registers the certificate as pending activation.
     async fn register_pending(
         &self,
-        registrar: &RegisteringCa,
+        ca: &RegisteringCa,
         leaf: &CertificateDer<'static>,
     ) -> Result<Certificate, ProvisioningError> {
-        let (name, rules) = (&registrar.name, &registrar.first_connect);
+        let name = &ca.name;
+        let rules = &ca.first_connect;
         if !rules.registers() {
-            let why = format!(
+            let reason = format!(
                 "this certificate is not registered, and the CA `{name}` does not accept new \
                  devices: add it with `umbel ctl certificate add FILE`, or set `newcomers: \
                  register` on the CA"
             );
-            return Err(ProvisioningError::new(403, "NotAuthorized", why));
+            return Err(ProvisioningError::new(403, "NotAuthorized", reason));
         }
         if !self.issuer.router.has_certificates() {
-            let why =
+            let reason =
                 "a node of the cluster runs a release without certificate records: update it first";
-            return Err(ProvisioningError::new(500, "InternalError", why));
+            return Err(ProvisioningError::new(500, "InternalError", reason));
         }
+
         if !self.try_acquire(
             &self.certificates,
             &Arc::from(name.as_str()),
             rules.per_minute,
         ) {
-            let most = rules.per_minute;
-            let why = format!(
-                "more than {most} unknown certificates of the CA `{name}` reached this node in a \
+            let limit = rules.per_minute;
+            let reason = format!(
+                "more than {limit} unknown certificates of the CA `{name}` reached this node in a \
                  minute: their devices must retry; if they are legitimate, raise `per_minute` of \
                  the CA"
             );
-            return Err(ProvisioningError::new(429, "Throttled", why));
+            return Err(ProvisioningError::new(429, "Throttled", reason));
         }
-        let read = parse_certificate_record(leaf, &[]).map_err(invalid_certificate)?;
-        let wanted = Certificate {
-            issuer: Some(registrar.id),
+
+        let parsed = parse_certificate_record(leaf, &[]).map_err(invalid_certificate)?;
+        let record = Certificate {
+            issuer: Some(ca.id),
             status: Status::PendingActivation,
             origin: ORIGIN_FIRST_CONNECT.to_owned(),
             client_ids: self.services.certificates.aws_client_ids(false),
             // A template determines the device later.
-            device: read.device.filter(|_| rules.recipe.is_none()),
-            ..read
+            device: parsed.device.filter(|_| rules.recipe.is_none()),
+            ..parsed
         };
-        let (id, router) = (wanted.id, &self.issuer.router);
+
+        let id = record.id;
+        let router = &self.issuer.router;
         match router
-            .put_certificate(wanted, CertificatePrecondition::Nothing)
+            .put_certificate(record, CertificatePrecondition::Nothing)
             .await
         {
-            Ok(kept) => Ok(kept),
+            Ok(stored) => Ok(stored),
             // The device connects through two nodes concurrently.
             Err(CertificateError::Conflict(CertificateConflict::Revision { .. })) => {
-                let known = router.certificate(&id).await?;
-                known.ok_or_else(|| {
+                let existing = router.certificate(&id).await?;
+                existing.ok_or_else(|| {
                     ProvisioningError::new(500, "InternalError", "it was deleted; try again")
                 })
             },
-            Err(CertificateError::Conflict(why)) => Err(invalid_certificate(why.to_string())),
-            Err(CertificateError::Refused(refused)) => Err(refused.into()),
+            Err(CertificateError::Conflict(reason)) => Err(invalid_certificate(reason.to_string())),
+            Err(CertificateError::Refused(error)) => Err(error.into()),
         }
     }
 
     /// Provisions the device from the CA's template.
     async fn provision_from_template(
         &self,
-        registrar: &RegisteringCa,
-        asker: &Requester,
-        recipe: &JitTemplate,
-        (known, leaf): (Certificate, &CertificateDer<'static>),
+        ca: &RegisteringCa,
+        requester: &Requester,
+        template: &JitTemplate,
+        (certificate, leaf): (Certificate, &CertificateDer<'static>),
     ) -> Result<JitOutcome, ProvisioningError> {
-        let id = known.id;
-        let described = self
-            .template_of(recipe)?
+        let id = certificate.id;
+        let resolved = self
+            .template_of(template)?
             .resolve_claim(&id.to_string(), template_parameters(leaf));
-        let described = described.map_err(|why| {
-            let why =
-                format!("{why}; the available parameters come from the subject of the certificate");
-            ProvisioningError::new(400, "InvalidParameters", why)
+        let resolved = resolved.map_err(|reason| {
+            let reason = format!(
+                "{reason}; the available parameters come from the subject of the certificate"
+            );
+            ProvisioningError::new(400, "InvalidParameters", reason)
         })?;
-        let device = &described.thing.name;
-        let renewal = self.find_renewal(&known, device).await?;
-        let done = self
-            .apply(&registrar.name, &described, known, renewal, false)
+
+        let device = &resolved.thing.name;
+        let renewal = self.find_renewal(&certificate, device).await?;
+        let result = self
+            .apply(&ca.name, &resolved, certificate, renewal, false)
             .await;
-        let now = self.issuer.router.certificate(&id).await?;
-        if let Some(now) = now.filter(|now| now.status != Status::PendingActivation) {
+
+        let current = self.issuer.router.certificate(&id).await?;
+        if let Some(current) = current.filter(|current| current.status != Status::PendingActivation)
+        {
             // This also covers a concurrent connect that another node completed first.
-            if done.is_ok() {
+            if result.is_ok() {
                 self.journal
-                    .record_jit_registration(asker, &registrar.name, Some(device));
+                    .record_jit_registration(requester, &ca.name, Some(device));
             }
-            return Ok(final_outcome(&now));
+            return Ok(final_outcome(&current));
         }
-        done?;
-        let why = "the template does not activate the certificate: its `Status` must be ACTIVE";
-        Err(ProvisioningError::new(400, "InvalidParameters", why))
+
+        result?;
+        let reason = "the template does not activate the certificate: its `Status` must be ACTIVE";
+        Err(ProvisioningError::new(400, "InvalidParameters", reason))
     }
 
-    fn template_of(&self, recipe: &JitTemplate) -> Result<Template, ProvisioningError> {
-        match recipe {
+    fn template_of(&self, jit_template: &JitTemplate) -> Result<Template, ProvisioningError> {
+        match jit_template {
             JitTemplate::Named(name) => self.template(name, |template| template.is_enabled),
             JitTemplate::Document(text) => provisioning::Template::parse(text)
                 .map(Template::inline)
-                .map_err(|mistake| {
+                .map_err(|error| {
                     ProvisioningError::new(
                         500,
                         "InternalError",
-                        format!("the template of the CA: {mistake}"),
+                        format!("the template of the CA: {error}"),
                     )
                 }),
         }
@@ -211,9 +231,13 @@ impl ProvisioningService {
         next: &Certificate,
         device: &DeviceId,
     ) -> Result<Option<Renewal>, ProvisioningError> {
-        let mut known = self.issuer.router.certificates_of(device).await?;
-        known.retain(|one| one.issuer == next.issuer && one.status == Status::Active);
-        let latest = known.into_iter().max_by_key(|one| one.not_before);
+        let mut certificates = self.issuer.router.certificates_of(device).await?;
+        certificates.retain(|certificate| {
+            certificate.issuer == next.issuer && certificate.status == Status::Active
+        });
+        let latest = certificates
+            .into_iter()
+            .max_by_key(|certificate| certificate.not_before);
         Ok(latest.map(|latest| Renewal {
             device: device.clone(),
             // An older certificate that appears late does not replace a newer one.
@@ -224,81 +248,82 @@ impl ProvisioningService {
     /// Publishes the registration event. It is repeated on reconnect, for late subscribers.
     async fn publish_registration(
         &self,
-        registrar: &RegisteringCa,
-        known: &Certificate,
+        ca: &RegisteringCa,
+        certificate: &Certificate,
         address: IpAddr,
     ) {
         let now = self.services.clock.shared();
-        let event = registered_event(known, registrar.id, address, now);
+        let event = registered_event(certificate, ca.id, address, now);
         if let Err(error) = self.services.clients.publish(event).await {
-            tracing::debug!(%error, certificate = %known.id, "cannot publish the registration event");
+            tracing::debug!(%error, certificate = %certificate.id, "cannot publish the registration event");
         }
     }
 }
 
 /// Returns the outcome for a certificate that is no longer pending.
-fn final_outcome(known: &Certificate) -> JitOutcome {
-    match (known.status, &known.device) {
+fn final_outcome(certificate: &Certificate) -> JitOutcome {
+    match (certificate.status, &certificate.device) {
         (Status::Active, Some(device)) => JitOutcome::Device(device.clone()),
         (Status::Active, None) => JitOutcome::Rejected(format!(
             "the certificate {} is active but not attached to a device: attach it to one",
-            known.id
+            certificate.id
         )),
         (status, _) => JitOutcome::Rejected(format!("the certificate is {status}")),
     }
 }
 
-fn pending_outcome(known: &Certificate) -> JitOutcome {
+fn pending_outcome(certificate: &Certificate) -> JitOutcome {
     JitOutcome::Pending(format!(
         "the certificate is pending activation: `umbel ctl certificate activate {}`",
-        known.id
+        certificate.id
     ))
 }
 
-fn invalid_certificate(why: impl Into<String>) -> ProvisioningError {
-    ProvisioningError::new(403, "InvalidCertificate", why)
+fn invalid_certificate(reason: impl Into<String>) -> ProvisioningError {
+    ProvisioningError::new(403, "InvalidCertificate", reason)
 }
 
-fn build_requester(newcomer: JitRequest<'_>, leaf: &CertificateDer<'_>) -> Requester {
+fn build_requester(request: JitRequest<'_>, leaf: &CertificateDer<'_>) -> Requester {
     Requester {
-        client: newcomer.client.clone(),
+        client: request.client.clone(),
         kind: Kind::App,
-        listener: newcomer.listener.clone(),
+        listener: request.listener.clone(),
         principal: Arc::from(certificate_id(leaf).to_string()),
-        address: newcomer.address,
+        address: request.address,
     }
 }
 
 impl JitProvisioner for ProvisioningHandle {
-    fn reject_claim(&self, newcomer: JitRequest<'_>) -> Option<String> {
-        let (office, leaf) = (self.0.upgrade()?, newcomer.chain.first()?);
-        let why = office.issuer.verify_bootstrap_chain(newcomer.chain).err()?;
-        let refusal = ProvisioningError::new(403, "AccessDenied", why);
-        office.journal.record_rejected(
-            &build_requester(newcomer, leaf),
+    fn reject_claim(&self, request: JitRequest<'_>) -> Option<String> {
+        let service = self.0.upgrade()?;
+        let leaf = request.chain.first()?;
+        let reason = service.issuer.verify_bootstrap_chain(request.chain).err()?;
+        let error = ProvisioningError::new(403, "AccessDenied", reason);
+        service.journal.record_rejected(
+            &build_requester(request, leaf),
             EnrolmentMethod::Claim,
             None,
-            &refusal,
+            &error,
         );
-        Some(refusal.why)
+        Some(error.why)
     }
 
     fn sites_of(&self, chain: &[CertificateDer<'_>]) -> Result<Vec<umbel_core::ids::Name>, String> {
-        let office = self.0.upgrade().ok_or("this node is stopping")?;
-        office.issuer.signers.required_sites(chain)
+        let service = self.0.upgrade().ok_or("this node is stopping")?;
+        service.issuer.signers.required_sites(chain)
     }
 
     fn requires_registration(&self, chain: &[CertificateDer<'_>]) -> bool {
         // Fail closed during shutdown.
-        let office = self.0.upgrade();
-        office.is_none_or(|office| office.issuer.signers.requires_registration(chain))
+        let service = self.0.upgrade();
+        service.is_none_or(|service| service.issuer.signers.requires_registration(chain))
     }
 
-    fn provision_jit<'a>(&'a self, newcomer: JitRequest<'a>) -> BoxFuture<'a, JitOutcome> {
-        let office = self.0.upgrade();
+    fn provision_jit<'a>(&'a self, request: JitRequest<'a>) -> BoxFuture<'a, JitOutcome> {
+        let service = self.0.upgrade();
         Box::pin(async move {
-            match office {
-                Some(office) => office.receive(newcomer).await,
+            match service {
+                Some(service) => service.receive(request).await,
                 None => JitOutcome::Pending("this node is stopping".to_owned()),
             }
         })

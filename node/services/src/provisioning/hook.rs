@@ -71,10 +71,10 @@ pub(super) struct Candidate<'a> {
 
 impl Hooks {
     pub fn new(settings: &HookSettings) -> Self {
-        let is_wanted = !settings.hooks.is_empty();
+        let has_hooks = !settings.hooks.is_empty();
         Self {
             places: settings.hooks.clone(),
-            web: is_wanted.then(|| WebClient::new(settings.roots.clone())),
+            web: has_hooks.then(|| WebClient::new(settings.roots.clone())),
             turns: Semaphore::new(HOOK_CONCURRENCY),
         }
     }
@@ -97,40 +97,48 @@ impl Hooks {
         parameters: BTreeMap<String, String>,
     ) -> Result<BTreeMap<String, String>, ProvisioningError> {
         let name = hook_name(hook);
-        let answer = timeout(HOOK_TIMEOUT, self.post(hook, candidate, &parameters)).await;
-        let answer = answer.unwrap_or_else(|_elapsed| {
+        let response = timeout(HOOK_TIMEOUT, self.post(hook, candidate, &parameters)).await;
+        let response = response.unwrap_or_else(|_elapsed| {
             let seconds = HOOK_TIMEOUT.as_secs();
             Err(format!("no answer within {seconds} seconds"))
         });
-        let (outcome, refusal) = match answer {
-            Ok(answer) => match apply_hook_response(&answer, parameters) {
+
+        let (outcome, error) = match response {
+            Ok(response) => match apply_hook_response(&response, parameters) {
                 Ok(parameters) => {
                     counter!(CALLS, "outcome" => "allowed").increment(1);
                     return Ok(parameters);
                 },
                 Err(HookResponseError::Denied) => {
-                    let why = format!(
+                    let reason = format!(
                         "the hook `{name}` does not allow the device: ask the hook's operator for the reason"
                     );
-                    ("denied", ProvisioningError::new(403, "AccessDenied", why))
+                    (
+                        "denied",
+                        ProvisioningError::new(403, "AccessDenied", reason),
+                    )
                 },
-                Err(why @ HookResponseError::Malformed(_)) => {
-                    let why = format!(
-                        "the hook `{name}` must answer {{\"allowProvisioning\": true}} or false: {why}"
+                Err(reason @ HookResponseError::Malformed(_)) => {
+                    let reason = format!(
+                        "the hook `{name}` must answer {{\"allowProvisioning\": true}} or false: {reason}"
                     );
-                    ("invalid", ProvisioningError::new(500, "InvalidResult", why))
+                    (
+                        "invalid",
+                        ProvisioningError::new(500, "InvalidResult", reason),
+                    )
                 },
             },
-            Err(why) => {
-                let why = format!("the hook `{name}` cannot be called: {why}");
+            Err(reason) => {
+                let reason = format!("the hook `{name}` cannot be called: {reason}");
                 (
                     "failed",
-                    ProvisioningError::new(500, "InvocationError", why),
+                    ProvisioningError::new(500, "InvocationError", reason),
                 )
             },
         };
+
         counter!(CALLS, "outcome" => outcome).increment(1);
-        Err(refusal)
+        Err(error)
     }
 
     async fn post(
@@ -139,18 +147,20 @@ impl Hooks {
         candidate: &Candidate<'_>,
         parameters: &BTreeMap<String, String>,
     ) -> Result<Bytes, String> {
-        let (Some(place), Some(web)) = (self.url(hook), &self.web) else {
-            let why = "name it in `[provisioning] hooks` of this node's configuration";
-            return Err(why.to_owned());
+        let (Some(url), Some(web)) = (self.url(hook), &self.web) else {
+            let reason = "name it in `[provisioning] hooks` of this node's configuration";
+            return Err(reason.to_owned());
         };
-        let _turn = self.turns.acquire().await;
-        let request = Request::post(place.as_str())
+
+        let _permit = self.turns.acquire().await;
+        let request = Request::post(url.as_str())
             .header(header::CONTENT_TYPE, "application/json")
             .header(header::ACCEPT, "application/json")
             // The server could close an idle connection just as it is reused.
             .header(header::CONNECTION, "close")
             .body(Full::from(candidate.request_body(parameters)));
         let request = request.map_err(|error| error.to_string())?;
+
         let (status, body) = web.fetch(request, BOUNDS).await?;
         if status.is_success() {
             Ok(body)
@@ -163,7 +173,7 @@ impl Hooks {
 impl Candidate<'_> {
     /// Builds the request body in the AWS format.
     fn request_body(&self, parameters: &BTreeMap<String, String>) -> String {
-        let question = json!({
+        let body = json!({
             "claimCertificateId": self.asker.principal.as_ref(),
             "certificateId": self.certificate.to_string(),
             "certificatePem": self.pem,
@@ -171,7 +181,7 @@ impl Candidate<'_> {
             "clientId": Claimant::from_client_id(&self.asker.client).client,
             "parameters": parameters,
         });
-        question.to_string()
+        body.to_string()
     }
 }
 
@@ -197,31 +207,32 @@ mod tests {
 
     /// Returns the result for a hook that sends this response.
     async fn run_with_response(
-        answer: &'static str,
+        response: &'static str,
     ) -> Result<BTreeMap<String, String>, &'static str> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let place = format!("http://{}/", listener.local_addr().unwrap());
+        let url = format!("http://{}/", listener.local_addr().unwrap());
         let server = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let mut question = Vec::new();
-            while !question.ends_with(b"}") {
-                assert!(stream.read_buf(&mut question).await.unwrap() > 0);
+            let mut request = Vec::new();
+            while !request.ends_with(b"}") {
+                assert!(stream.read_buf(&mut request).await.unwrap() > 0);
             }
-            let answer = format!("HTTP/1.1 {answer}");
-            stream.write_all(answer.as_bytes()).await.unwrap();
-            String::from_utf8(question).unwrap()
+            let response = format!("HTTP/1.1 {response}");
+            stream.write_all(response.as_bytes()).await.unwrap();
+            String::from_utf8(request).unwrap()
         });
-        let told = call_hook(&hooks(&place), "erp").await;
-        let question = server.await.unwrap();
-        assert!(question.contains(r#""clientId":"box""#), "{question}");
-        told
+
+        let result = call_hook(&hooks(&url), "erp").await;
+        let request = server.await.unwrap();
+        assert!(request.contains(r#""clientId":"box""#), "{request}");
+        result
     }
 
     async fn call_hook(
         hooks: &Hooks,
         hook: &str,
     ) -> Result<BTreeMap<String, String>, &'static str> {
-        let asker = Requester {
+        let requester = Requester {
             client: ClientId::parse("claim/box").unwrap(),
             kind: Kind::App,
             listener: ListenerId::new("mqtts"),
@@ -230,13 +241,14 @@ mod tests {
         };
         let template = Name::parse("lamps").unwrap();
         let candidate = Candidate {
-            asker: &asker,
+            asker: &requester,
             template: &template,
             certificate: CertificateId::new([7; 32]),
             pem: "",
         };
-        let told = hooks.authorize(hook, &candidate, BTreeMap::new()).await;
-        told.map_err(|refusal| refusal.code)
+
+        let result = hooks.authorize(hook, &candidate, BTreeMap::new()).await;
+        result.map_err(|error| error.code)
     }
 
     #[tokio::test]

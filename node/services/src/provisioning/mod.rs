@@ -66,30 +66,30 @@ struct Renewal {
 
 impl ProvisioningService {
     pub fn open(services: &Arc<Services>) -> (Arc<Self>, ProvisioningHandle) {
-        let office = Arc::new(Self {
+        let service = Arc::new(Self {
             issuer: Arc::clone(&services.issuer),
             services: Arc::clone(services),
             certificates: Mutex::default(),
             registrations: Mutex::default(),
             journal: ProvisioningLog::new(services),
         });
-        let counter = ProvisioningHandle(Arc::downgrade(&office));
-        (office, counter)
+        let handle = ProvisioningHandle(Arc::downgrade(&service));
+        (service, handle)
     }
 
     /// Returns the named template if `is_open` accepts it.
     fn template(
         &self,
         name: &Name,
-        is_open: fn(&Template) -> bool,
+        is_usable: fn(&Template) -> bool,
     ) -> Result<Template, ProvisioningError> {
-        let found = self
+        let template = self
             .issuer
             .signers
             .read_catalog(|catalog| Template::from_resource(catalog.get(Kind::Template, name)?));
-        found.filter(is_open).ok_or_else(|| {
-            let why = format!("there is no template `{name}`, or it is not enabled: `umbel ctl get templates` lists them");
-            ProvisioningError::new(404, "ResourceNotFound", why)
+        template.filter(is_usable).ok_or_else(|| {
+            let reason = format!("there is no template `{name}`, or it is not enabled: `umbel ctl get templates` lists them");
+            ProvisioningError::new(404, "ResourceNotFound", reason)
         })
     }
 
@@ -97,17 +97,18 @@ impl ProvisioningService {
     /// template or its CA. `holds_name` is set if only the caller has ever used the device ID.
     async fn apply(
         &self,
-        by: &Name,
-        described: &ResolvedTemplate,
+        author: &Name,
+        resolved: &ResolvedTemplate,
         mut certificate: Certificate,
         renewal: Option<Renewal>,
         holds_name: bool,
     ) -> Result<(), ProvisioningError> {
-        let thing = &described.thing;
+        let thing = &resolved.thing;
         let inline = &mut certificate.inline_policies;
         let mut policies =
-            ensure_template_policies(&self.services, described, inline, by.as_str()).await?;
-        let (renewing, old) = renewal
+            ensure_template_policies(&self.services, resolved, inline, author.as_str()).await?;
+
+        let (renewing_device, old) = renewal
             .map(|renewal| (renewal.device, renewal.replaces))
             .unzip();
         let mut is_aws_style = true;
@@ -121,27 +122,29 @@ impl ProvisioningService {
         if is_aws_style && certificate.status == Status::PendingActivation {
             certificate.client_ids = self.services.certificates.aws_client_ids(false);
         }
-        let waiting = PendingCertificate {
+
+        let pending = PendingCertificate {
             is_its_own: holds_name
                 || certificate.device.as_ref() == Some(&thing.name)
                     && certificate.origin == ORIGIN_CLAIM,
             certificate,
-            status: described.status,
+            status: resolved.status,
             policies,
         };
-        let named = enrolment::claim(
+        let claim = enrolment::claim(
             &self.services,
-            renewing,
+            renewing_device,
             thing.name.clone(),
             EnrollmentAttributes::from(thing),
-            waiting,
+            pending,
         );
-        Ok(Box::pin(named).await?)
+        Ok(Box::pin(claim).await?)
     }
 
     /// Counts a request. Returns `false` above `most` requests per minute.
-    fn try_acquire(&self, pace: &Mutex<RateLimiter>, whose: &Arc<str>, most: u64) -> bool {
-        pace.lock()
-            .try_acquire(whose, most, self.issuer.signers.now())
+    fn try_acquire(&self, limiter: &Mutex<RateLimiter>, principal: &Arc<str>, limit: u64) -> bool {
+        limiter
+            .lock()
+            .try_acquire(principal, limit, self.issuer.signers.now())
     }
 }

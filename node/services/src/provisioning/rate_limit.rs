@@ -17,21 +17,22 @@ pub(super) struct RateLimiter {
 
 impl RateLimiter {
     /// Counts a request. Returns `false` above `most` requests per minute.
-    pub(super) fn try_acquire(&mut self, principal: &Arc<str>, most: u64, now: Timestamp) -> bool {
+    pub(super) fn try_acquire(&mut self, principal: &Arc<str>, limit: u64, now: Timestamp) -> bool {
         let minute = now.millis() / MINUTE;
         if self.minute != minute {
             self.minute = minute;
             self.counts.clear();
         }
+
         let is_known = self.counts.contains_key(principal);
-        let place = if is_known || self.counts.len() < TRACKED_MAX {
+        let key = if is_known || self.counts.len() < TRACKED_MAX {
             Arc::clone(principal)
         } else {
             Arc::from("")
         };
-        let count = self.counts.entry(place).or_default();
+        let count = self.counts.entry(key).or_default();
         *count += 1;
-        *count <= most
+        *count <= limit
     }
 }
 

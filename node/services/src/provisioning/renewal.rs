@@ -24,52 +24,55 @@ pub(super) struct PriorEnrolment {
 /// Returns a new device's CSR if its key differs from the bootstrap key, which many devices may
 /// share.
 fn own_key_csr<'a>(
-    proof: &EnrolmentCredential,
-    paper: &'a CertificateSource,
+    credential: &EnrolmentCredential,
+    source: &'a CertificateSource,
 ) -> Option<&'a SigningRequest> {
-    match (proof, paper) {
-        (EnrolmentCredential::Bootstrap(Some(shown)), CertificateSource::New { request, .. }) => {
-            Some(request).filter(|request| !request.is_for_key_of(shown))
-        },
+    match (credential, source) {
+        (
+            EnrolmentCredential::Bootstrap(Some(peer_certificate)),
+            CertificateSource::New { request: csr, .. },
+        ) => Some(csr).filter(|csr| !csr.is_for_key_of(peer_certificate)),
         _ => None,
     }
 }
 
 /// Returns the ID of a new device's own key, or an empty string if it has none.
-pub(super) fn own_key_id(proof: &EnrolmentCredential, paper: &CertificateSource) -> String {
-    own_key_csr(proof, paper).map_or_else(String::new, SigningRequest::key_id)
+pub(super) fn own_key_id(credential: &EnrolmentCredential, source: &CertificateSource) -> String {
+    own_key_csr(credential, source).map_or_else(String::new, SigningRequest::key_id)
 }
 
 /// Looks up the prior state. A device that enrolled with its own key may retry with it, because the
 /// key proves its identity.
 pub(super) async fn find_prior_enrolment(
-    signers: &CertificateIssuer,
-    proof: &EnrolmentCredential,
+    issuer: &CertificateIssuer,
+    credential: &EnrolmentCredential,
     (device, current): (&DeviceId, Option<&DeviceView>),
-    paper: &CertificateSource,
+    source: &CertificateSource,
 ) -> Result<PriorEnrolment, ServiceError> {
-    if let EnrolmentCredential::Renewal(_, shown) = proof {
+    if let EnrolmentCredential::Renewal(_, peer_certificate) = credential {
         return Ok(PriorEnrolment {
-            certificate: shown.clone(),
+            certificate: peer_certificate.clone(),
             is_repeat: false,
         });
     }
-    if let CertificateSource::Pending(waiting) = paper {
+    if let CertificateSource::Pending(pending) = source {
         return Ok(PriorEnrolment {
             certificate: None,
-            is_repeat: waiting.is_its_own,
+            is_repeat: pending.is_its_own,
         });
     }
-    let Some(request) = own_key_csr(proof, paper) else {
+
+    let Some(csr) = own_key_csr(credential, source) else {
         return Ok(PriorEnrolment::default());
     };
-    let key = request.key_id();
-    let is_noted = current.is_some_and(|now| enrolled_with(&now.record, &key));
-    if !is_noted && !signers.fresh().has_key(device, &key) {
+    let key = csr.key_id();
+    let is_recorded = current.is_some_and(|view| enrolled_with(&view.record, &key));
+    if !is_recorded && !issuer.fresh().has_key(device, &key) {
         return Ok(PriorEnrolment::default());
     }
+
     // This excludes a certificate that has been revoked since.
-    let certificate = signers.given(device, request).await?;
+    let certificate = issuer.given(device, csr).await?;
     Ok(PriorEnrolment {
         is_repeat: certificate.is_some(),
         certificate,
@@ -80,7 +83,7 @@ pub(super) async fn find_prior_enrolment(
 pub(super) async fn keep_placeholder_effective(
     services: &Services,
     prior: &PriorEnrolment,
-    by: &str,
+    author: &str,
 ) -> Result<(), ServiceError> {
     let router = &services.issuer.router;
     let Some(certificate) = prior
@@ -90,6 +93,7 @@ pub(super) async fn keep_placeholder_effective(
     else {
         return Ok(());
     };
+
     let record = router.certificate(&certificate_id(certificate)).await?;
     if record.is_some_and(|record| {
         record
@@ -97,8 +101,8 @@ pub(super) async fn keep_placeholder_effective(
             .iter()
             .any(|name| name.as_str() == NO_PERMISSIONS_POLICY)
     }) {
-        let stored = Box::pin(ensure_placeholder(services, by)).await;
-        stored
+        let result = Box::pin(ensure_placeholder(services, author)).await;
+        result
             .map_err(|error| ServiceError::new(Kind::Overloaded).with_detail(error.to_string()))?;
     }
     Ok(())

@@ -11,17 +11,17 @@ const TOKEN_TTL: Duration = Duration::from_hours(1);
 /// Keeps other ciphertexts from being accepted as tokens.
 const ENCRYPTION_CONTEXT: &str = "provisioning/token";
 
-pub(super) fn make(sealer: &SecretCipher, id: CertificateId, now: Timestamp) -> Option<String> {
-    let until = (now + TOKEN_TTL).millis();
-    sealer.encrypt(ENCRYPTION_CONTEXT, &format!("{id} {until}"))
+pub(super) fn make(cipher: &SecretCipher, id: CertificateId, now: Timestamp) -> Option<String> {
+    let expires_at = (now + TOKEN_TTL).millis();
+    cipher.encrypt(ENCRYPTION_CONTEXT, &format!("{id} {expires_at}"))
 }
 
 /// Returns the token's certificate, or `None` if the token is invalid or expired.
-pub(super) fn open(sealer: &SecretCipher, token: &str, now: Timestamp) -> Option<CertificateId> {
-    let text = sealer.decrypt(ENCRYPTION_CONTEXT, token)?;
-    let (id, until) = text.split_once(' ')?;
-    let until = Timestamp::from_millis(until.parse().ok()?);
-    (now < until).then(|| id.parse().ok()).flatten()
+pub(super) fn open(cipher: &SecretCipher, token: &str, now: Timestamp) -> Option<CertificateId> {
+    let text = cipher.decrypt(ENCRYPTION_CONTEXT, token)?;
+    let (id, expires_at) = text.split_once(' ')?;
+    let expires_at = Timestamp::from_millis(expires_at.parse().ok()?);
+    (now < expires_at).then(|| id.parse().ok()).flatten()
 }
 
 #[cfg(test)]

@@ -28,7 +28,8 @@ pub(super) async fn blocking_reason(
             "the alert rule `{rule}` is disabled or deleted"
         )));
     }
-    let listing = AlertListQuery {
+
+    let query = AlertListQuery {
         name: Some(rule.clone()),
         states: State::ALL
             .into_iter()
@@ -37,26 +38,31 @@ pub(super) async fn blocking_reason(
         limit: 1,
         ..AlertListQuery::default()
     };
-    let (store, began) = (router.alerts()?, Instant::now());
-    let before = store.list(listing.clone()).await?.evaluated_at;
+    let store = router.alerts()?;
+    let started_at = Instant::now();
+    let last_evaluated_at = store.list(query.clone()).await?.evaluated_at;
+
     loop {
         sleep(POLL_INTERVAL).await;
-        let page = store.list(listing.clone()).await?;
+        let page = store.list(query.clone()).await?;
         let problem = page.problems.iter().find(|(name, _)| name == rule);
-        let is_fresh = page.evaluated_at > before && problem.is_none();
-        let is_late = page.evaluated_at.is_some() && began.elapsed() > EVALUATION_TIMEOUT;
+        let is_fresh = page.evaluated_at > last_evaluated_at && problem.is_none();
+        let is_late = page.evaluated_at.is_some() && started_at.elapsed() > EVALUATION_TIMEOUT;
+
         if is_fresh || is_late {
-            let open = page.alerts.first().map(|alert| {
-                let (id, state) = (alert.id, alert.state().as_str());
+            let open_alert = page.alerts.first().map(|alert| {
+                let id = alert.id;
+                let state = alert.state().as_str();
                 format!(
                     "alert {id} of `{rule}` is {state}: {}",
                     alert.evidence.summary
                 )
             });
-            let blind = || {
-                problem.map(|(_, why)| format!("cannot evaluate the alert rule `{rule}`: {why}"))
+            let evaluation_error = || {
+                problem
+                    .map(|(_, reason)| format!("cannot evaluate the alert rule `{rule}`: {reason}"))
             };
-            return Ok(open.or_else(blind));
+            return Ok(open_alert.or_else(evaluation_error));
         }
     }
 }

@@ -96,6 +96,7 @@ impl Driver {
             state.memories.clear();
             return Ok(Next::Scheduled);
         }
+
         let has_released = self.step_all(&rollouts, &mut state.memories).await?;
         state.idle_runs = if has_released || has_changed {
             0
@@ -109,29 +110,34 @@ impl Driver {
     async fn step_all(
         &self,
         rollouts: &Rollouts,
-        memories: &mut BTreeMap<u64, DriverState>,
+        driver_states: &mut BTreeMap<u64, DriverState>,
     ) -> Result<bool, Refused> {
         let executions = self.router.executions()?;
         let driven = rollouts
             .iter()
-            .filter(|one| is_driven(one) && executions.is_driver());
+            .filter(|rollout| is_driven(rollout) && executions.is_driver());
         let driven: Vec<&Rollout> = driven.map(AsRef::as_ref).collect();
-        let kept = driven
-            .iter()
-            .map(|one| (one.id(), memories.remove(&one.id()).unwrap_or_default()));
-        *memories = kept.collect();
+        let retained = driven.iter().map(|rollout| {
+            (
+                rollout.id(),
+                driver_states.remove(&rollout.id()).unwrap_or_default(),
+            )
+        });
+        *driver_states = retained.collect();
+
         // Both are in the order of ids.
-        let mut memories = memories.values_mut();
+        let mut driver_states = driver_states.values_mut();
         let mut has_released = false;
-        for some in driven.chunks(PROGRESS_BATCH_SIZE) {
-            let progress = executions.progress(some).await?;
+        for batch in driven.chunks(PROGRESS_BATCH_SIZE) {
+            let progress = executions.progress(batch).await?;
             let mut steps = Vec::new();
-            for ((rollout, progress), memory) in some.iter().zip(&progress).zip(&mut memories) {
+            for ((rollout, progress), state) in batch.iter().zip(&progress).zip(&mut driver_states)
+            {
                 steps.push(self.step(
                     &executions,
                     rollout,
                     progress,
-                    memory,
+                    state,
                     rollouts.publishes_jobs(),
                 ));
             }
@@ -145,39 +151,41 @@ impl Driver {
         executions: &Executions,
         rollout: &Rollout,
         progress: &RolloutProgress,
-        memory: &mut DriverState,
+        state: &mut DriverState,
         with_event: bool,
     ) -> bool {
-        let (counts, now) = (progress.observed.counts, self.clock.shared());
+        let counts = progress.observed.counts;
+        let now = self.clock.shared();
         // Any other step cancels the gate check: more devices may have failed meanwhile.
-        let check = memory.check.take().filter(|check| !check.is_finished());
+        let check = state.check.take().filter(|check| !check.is_finished());
+
         match next_step(rollout, &progress.observed, now) {
             Step::Idle | Step::Wait(_) => {},
-            Step::Control(order) => {
-                let is_told = with_event && order.order == RolloutOperation::Finish;
-                if apply_transition(&self.catalog, rollout, order).await
-                    && let Some(event) = jobs::job_event(rollout, &counts, now).filter(|_| is_told)
+            Step::Control(control) => {
+                let publishes_event = with_event && control.order == RolloutOperation::Finish;
+                if apply_transition(&self.catalog, rollout, control).await
+                    && let Some(event) =
+                        jobs::job_event(rollout, &counts, now).filter(|_| publishes_event)
                 {
                     executions.publish(event).await;
                 }
             },
             Step::CheckGate => {
-                let (catalog, router, rollout) = (
-                    Arc::clone(&self.catalog),
-                    self.router.clone(),
-                    rollout.clone(),
-                );
-                let checked = async move {
-                    if let Some(order) = gates::check(&catalog, &router, &rollout, &counts).await {
-                        apply_transition(&catalog, &rollout, order).await;
+                let catalog = Arc::clone(&self.catalog);
+                let router = self.router.clone();
+                let rollout = rollout.clone();
+                let gate_check = async move {
+                    if let Some(control) = gates::check(&catalog, &router, &rollout, &counts).await
+                    {
+                        apply_transition(&catalog, &rollout, control).await;
                     }
                 };
-                memory.check =
-                    check.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(checked))));
+                state.check =
+                    check.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(gate_check))));
             },
-            Step::Release(wanted) => {
+            Step::Release(count) => {
                 return self
-                    .release(executions, (rollout, progress), memory, wanted)
+                    .release(executions, (rollout, progress), state, count)
                     .await;
             },
         }
@@ -189,44 +197,49 @@ impl Driver {
         &self,
         executions: &Executions,
         (rollout, progress): (&Rollout, &RolloutProgress),
-        memory: &mut DriverState,
+        state: &mut DriverState,
         wanted: u64,
     ) -> bool {
-        let (counts, shards) = (progress.observed.counts, &progress.shards);
+        let counts = progress.observed.counts;
+        let shards = &progress.shards;
         // Queued changes wait for the cluster, not for devices, and pausing would not stop them.
-        let is_written = rollout.definition.action.is_reversible();
-        let behind = if is_written {
+        let writes_shadows = rollout.definition.action.is_reversible();
+        let backlog = if writes_shadows {
             counts.get(Status::Queued)
         } else {
             0
         };
         let wanted =
-            u32::try_from(wanted.min(RELEASES_MAX.saturating_sub(behind))).unwrap_or_default();
-        let owed = memory.canaries.shortfall(rollout, shards).min(wanted);
-        let more = match rollout.definition.rate {
+            u32::try_from(wanted.min(RELEASES_MAX.saturating_sub(backlog))).unwrap_or_default();
+
+        let shortfall = state.canaries.shortfall(rollout, shards).min(wanted);
+        let count = match rollout.definition.rate {
             Some(rate) => {
-                owed + memory
-                    .bucket
-                    .take(wanted - owed, rate.at(&counts), self.clock.tick())
+                shortfall
+                    + state
+                        .bucket
+                        .take(wanted - shortfall, rate.at(&counts), self.clock.tick())
             },
             None => wanted,
         };
-        let quotas = memory.canaries.quotas(rollout, shards, more);
+
+        let quotas = state.canaries.quotas(rollout, shards, count);
         if quotas.is_empty() {
-            return more > 0
+            return count > 0
                 && executions
-                    .release(rollout.id(), &distribute_releases(shards, more))
+                    .release(rollout.id(), &distribute_releases(shards, count))
                     .await
                     .is_ok();
         }
-        let is_done = executions
+
+        let is_released = executions
             .release_present(rollout.id(), &quotas)
             .await
             .is_ok();
-        if is_done {
-            memory.canaries.confirm(quotas);
+        if is_released {
+            state.canaries.confirm(quotas);
         }
-        is_done
+        is_released
     }
 }
 
@@ -238,33 +251,38 @@ fn is_driven(rollout: &Rollout) -> bool {
 async fn apply_transition(
     catalog: &CatalogStore,
     rollout: &Rollout,
-    steer: RolloutControl,
+    control: RolloutControl,
 ) -> bool {
-    let (name, order, reason) = (&rollout.name, steer.order, steer.reason.clone());
+    let name = &rollout.name;
+    let order = control.order;
+    let reason = control.reason.clone();
     let change = Change {
         kind: Kind::Rollout,
         name: name.clone(),
-        verb: Verb::Steer(steer),
+        verb: Verb::Steer(control),
         conditions: Conditions {
             matches: Some(RevisionMatch::OneOf(vec![rollout.revision])),
             differs: None,
         },
         by: DRIVER_ACTOR.to_owned(),
     };
-    let changed = catalog.change(change).await;
-    match &changed {
+
+    let result = catalog.change(change).await;
+    match &result {
         Ok(_) => tracing::info!(rollout = %name, ?order, reason, "rollout state changed"),
         Err(error) => {
             tracing::debug!(rollout = %name, %error, "cannot change the rollout state; will retry");
         },
     }
-    changed.is_ok()
+    result.is_ok()
 }
 
 fn update_gauges(rollouts: &Rollouts) {
     for state in State::ALL {
-        let those = rollouts.iter().filter(|one| one.status.state == state);
+        let matching = rollouts
+            .iter()
+            .filter(|rollout| rollout.status.state == state);
         gauge!(ROLLOUTS, "state" => state.as_str())
-            .set(u32::try_from(those.count()).unwrap_or(u32::MAX));
+            .set(u32::try_from(matching.count()).unwrap_or(u32::MAX));
     }
 }

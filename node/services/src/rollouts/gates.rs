@@ -34,9 +34,9 @@ pub(super) async fn check(
     counts: &Counts,
 ) -> Option<RolloutControl> {
     let gate = rollout.next_gate()?;
-    let mut objection = None;
+    let mut block_reason = None;
     if let Some(limit) = &gate.offline {
-        objection = match catalog.read(|catalog| catalog.expand_query(&limit.query)) {
+        block_reason = match catalog.read(|catalog| catalog.expand_query(&limit.query)) {
             Ok(query) => {
                 let offline =
                     count(router, &query, vec![Presence::Offline, Presence::Stale]).await?;
@@ -45,18 +45,22 @@ pub(super) async fn check(
             Err(error) => Some(error.to_string()),
         };
     }
+
     for rule in &gate.alerts {
-        if objection.is_none() {
-            objection = alert_gate::blocking_reason(catalog, router, rule)
+        if block_reason.is_none() {
+            block_reason = alert_gate::blocking_reason(catalog, router, rule)
                 .await
                 .ok()?;
         }
     }
-    if let (None, Some(url)) = (&objection, &gate.webhook) {
-        let called = call_webhook(url, rollout, counts).await;
-        objection = called.err().map(|why| format!("the webhook failed: {why}"));
+    if let (None, Some(url)) = (&block_reason, &gate.webhook) {
+        let result = call_webhook(url, rollout, counts).await;
+        block_reason = result
+            .err()
+            .map(|error| format!("the webhook failed: {error}"));
     }
-    Some(gate.conclude(rollout, objection.as_deref()))
+
+    Some(gate.conclude(rollout, block_reason.as_deref()))
 }
 
 async fn count(router: &FleetRouter, query: &Query, presences: Vec<Presence>) -> Option<u64> {
@@ -64,8 +68,8 @@ async fn count(router: &FleetRouter, query: &Query, presences: Vec<Presence>) ->
         presences,
         ..Filter::default()
     };
-    let counted = router.tally(filter.within_scope(query), None).await.ok()?;
-    counted.missing.is_empty().then_some(counted.tally.count)
+    let result = router.tally(filter.within_scope(query), None).await.ok()?;
+    result.missing.is_empty().then_some(result.tally.count)
 }
 
 async fn call_webhook(url: &str, rollout: &Rollout, counts: &Counts) -> Result<(), String> {
@@ -75,6 +79,7 @@ async fn call_webhook(url: &str, rollout: &Rollout, counts: &Counts) -> Result<(
     let request = request
         .body(Full::from(body.to_string()))
         .map_err(|error| error.to_string())?;
+
     // Creating the client reads the system's CAs from disk.
     let web = spawn_blocking(|| WebClient::new(None))
         .await

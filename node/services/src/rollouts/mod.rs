@@ -47,6 +47,7 @@ pub fn start(
         revision: 0,
     };
     let changes = (catalog.watch(), cluster.0.artifacts.uploads.subscribe());
+
     [
         Task::new("rollout_reload")
             .on(changes)
@@ -107,12 +108,12 @@ pub fn check(
     now: Timestamp,
 ) -> Result<(), ChangeError> {
     let selector = catalog.read(|catalog| match decide(catalog, change, 0, now) {
-        Ok(Decision::Put(made)) => catalog.rollout_of(&change.name, &made)?.selector,
+        Ok(Decision::Put(resource)) => catalog.rollout_of(&change.name, &resource)?.selector,
         // Catalog validation reports the error later.
         _ => None,
     });
-    let indexed = selector.map_or(Ok(()), |selector| selector.check_indexed(fields));
-    indexed.map_err(|error| {
+    let result = selector.map_or(Ok(()), |selector| selector.check_indexed(fields));
+    result.map_err(|error| {
         ChangeError::Invalid(InvalidField {
             pointer: "/spec/targets".to_owned(),
             detail: error.to_string(),

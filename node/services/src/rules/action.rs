@@ -58,6 +58,7 @@ impl RuleEngine {
             Ok(routed) => routed,
             Err(error) => return Ok(reject(REPUBLISH, &topic, error.to_string())),
         };
+
         Ok(Box::pin(async move {
             let settled = routed.await;
             settled.result().map_err(|error| {

@@ -83,6 +83,7 @@ impl RuleEngine {
                 unfinished.push(task);
             }
         }
+
         Box::new(move || unfinished.iter().all(AbortOnDropHandle::is_finished))
     }
 

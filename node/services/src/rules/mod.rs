@@ -136,13 +136,14 @@ impl RuleSet {
                 .cloned()
                 .collect();
         }
-        let mut found = VecDeque::new();
+
+        let mut matches = VecDeque::new();
         self.by_topic.for_each_match(topic, |entry| {
             if let Match::Direct(_, active) = entry {
-                found.push_back(Arc::clone(active));
+                matches.push_back(Arc::clone(active));
             }
         });
-        found
+        matches
     }
 }
 
@@ -176,7 +177,7 @@ impl RuleEngine {
         &self,
         test: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ServiceError> {
-        let _place = self.test_queue.try_acquire().map_err(|_full| {
+        let _permit = self.test_queue.try_acquire().map_err(|_full| {
             let detail =
                 format!("{TESTS_MAX} rule tests are in progress on this node: retry later");
             ServiceError::new(error::Kind::Overloaded).with_detail(detail)
@@ -205,12 +206,13 @@ impl RuleEngine {
         if source.changed_since(&before.source).is_empty() {
             return;
         }
+
         let mut next = RuleSet::empty(source.clone());
         for (key, (name, resource)) in (0..).zip(source.after(None)) {
-            let known = before.by_name.get(name.as_str());
-            let active = known.filter(|known| known.revision == resource.revision).cloned().or_else(|| {
+            let existing = before.by_name.get(name.as_str());
+            let active = existing.filter(|existing| existing.revision == resource.revision).cloned().or_else(|| {
                 let rule = Rule::from_spec(&spec_fields(resource)).inspect_err(|error| tracing::error!(rule = %name, error = error.detail, "cannot read a rule"));
-                let meter = known.map_or_else(|| Arc::new(Meter::new(name)), |known| Arc::clone(&known.meter));
+                let meter = existing.map_or_else(|| Arc::new(Meter::new(name)), |existing| Arc::clone(&existing.meter));
                 Some(Arc::new(ActiveRule { name: name.clone(), revision: resource.revision, rule: rule.ok()?, meter }))
             });
             let Some(active) = active else {
@@ -226,6 +228,7 @@ impl RuleEngine {
             }
             next.by_name.insert(name.to_string(), active);
         }
+
         self.rules.store(Arc::new(next));
     }
 }
@@ -264,6 +267,7 @@ impl Rules for RuleEngine {
         if message.is_logged {
             return None;
         }
+
         let rules = self.rules.load();
         let is_consumed = parse_basic_ingest(&message.topic)
             .is_some_and(|(name, _)| rules.by_name.contains_key(name));
@@ -273,6 +277,7 @@ impl Rules for RuleEngine {
         } else {
             rules.matching(&message.topic)
         };
+
         let is_taken = !matching.is_empty();
         let pending = if is_taken {
             Run::new(
@@ -321,13 +326,12 @@ impl Rules for RuleEngine {
 }
 
 /// Applies the current rules before returning, then each change until the handle is dropped.
-pub fn follow(services: &Services, adopted: watch::Sender<u64>) -> TaskHandle {
+pub fn follow(services: &Services, adopted_revision: watch::Sender<u64>) -> TaskHandle {
     status::describe();
-    let (catalog, engine) = (
-        Arc::clone(&services.catalog),
-        Arc::clone(&services.cluster.0.rules),
-    );
+    let catalog = Arc::clone(&services.catalog);
+    let engine = Arc::clone(&services.cluster.0.rules);
     let task = Task::new("rule_reload").on(catalog.store.watch());
+
     let adopt = move || {
         let revision = catalog.revision();
         let current = catalog.read(Catalog::clone);
@@ -335,7 +339,7 @@ pub fn follow(services: &Services, adopted: watch::Sender<u64>) -> TaskHandle {
             engine.downlink_topics.store(Arc::new(topics));
         }
         engine.adopt(&current.snapshot(Kind::Rule));
-        adopted.send_replace(revision);
+        adopted_revision.send_replace(revision);
         Next::Scheduled
     };
     adopt();

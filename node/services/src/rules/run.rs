@@ -190,6 +190,7 @@ impl<'a> Run<'a> {
             let error = "too many messages wait for costly rules on this node".to_owned();
             return self.shed(engine, &failure("Overload", "", error));
         };
+
         let mut run = self.into_owned(&engine);
         vec![Box::pin(async move {
             // The caller polls this future once, and then moves it to a task.

@@ -32,12 +32,16 @@ impl RuleEngine {
             // Publishes no response, which could trigger the rule again.
             origin: Origin::Http,
         };
-        let why = match Box::pin(fleet.shadow_with_long_timeout(&key.device, request)).await {
+
+        let reason = match Box::pin(fleet.shadow_with_long_timeout(&key.device, request)).await {
             Ok(Reply::Accepted(document)) => return Ok(Some(document)),
             Ok(Reply::Rejected(rejection)) if rejection.error.code == 404 => return Ok(None),
             Ok(Reply::Rejected(rejection)) => rejection.error.message,
-            Err(refused) => refused.to_string(),
+            Err(error) => error.to_string(),
         };
-        Err(format!("cannot read the shadow of `{}`: {why}", key.device))
+        Err(format!(
+            "cannot read the shadow of `{}`: {reason}",
+            key.device
+        ))
     }
 }

@@ -111,16 +111,20 @@ pub async fn statuses(
     scope.require_unrestricted("the counters of rules")?;
 
     let replies = cluster.call_all(GetRuleStatuses, TIMEOUT).await;
-    let mut found = BTreeMap::<Name, RuleStatus>::new();
-    for (name, status) in replies.by_node.into_iter().flat_map(|(_, all)| all) {
-        let sum = found.entry(name).or_default();
+    let mut merged = BTreeMap::<Name, RuleStatus>::new();
+    for (name, status) in replies
+        .by_node
+        .into_iter()
+        .flat_map(|(_, statuses)| statuses)
+    {
+        let sum = merged.entry(name).or_default();
         sum.messages += status.messages;
         sum.matches += status.matches;
         sum.failures += status.failures;
         sum.last_failure = sum.last_failure.take().max(status.last_failure);
     }
     Ok(Gathered {
-        found,
+        found: merged,
         missing: replies.missing,
     })
 }

@@ -12,21 +12,24 @@ use crate::cluster::{ClusterService, rpc::NodeRpc};
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns once every spool is empty.
-pub(crate) async fn run(cluster: &ClusterService, heir: NodeId) -> Result<(), String> {
+pub(crate) async fn run(cluster: &ClusterService, successor: NodeId) -> Result<(), String> {
     let sinks = &cluster.0.sinks;
-    while let Some((sink, created, mut backlog)) = sinks.backlog().await? {
+    while let Some((sink, creation_revision, mut backlog)) = sinks.backlog().await? {
         let request = AcceptRecords {
             sink: sink.clone(),
-            created,
+            created: creation_revision,
             records: std::mem::take(&mut backlog.records),
             are_dead_letters: backlog.are_dead_letters,
         };
-        let accepted = cluster.call(heir, request, RPC_TIMEOUT).await;
-        accepted.map_err(|why| format!("sink `{sink}`: {why}"))?;
+        let result = cluster.call(successor, request, RPC_TIMEOUT).await;
+        result.map_err(|error| format!("sink `{sink}`: {error}"))?;
         backlog.remove().await?;
+
         let statuses = sinks.statuses().into_values();
-        let left: u64 = statuses.map(|one| one.waiting + one.dead_letters).sum();
-        let progress = format!("sink records move to node {heir}: {left} left");
+        let remaining: u64 = statuses
+            .map(|status| status.waiting + status.dead_letters)
+            .sum();
+        let progress = format!("sink records move to node {successor}: {remaining} left");
         cluster.0.handover.report(progress);
     }
     Ok(())
@@ -49,7 +52,8 @@ impl NodeRpc for AcceptRecords {
         if cluster.is_leaving() {
             return Err("that node is being removed too".to_owned());
         }
-        let (sink, count) = ((&self.sink, self.created), self.records.len() as u64);
+        let sink = (&self.sink, self.created);
+        let count = self.records.len() as u64;
         let accepted = cluster
             .0
             .sinks

@@ -50,32 +50,36 @@ impl SinkService {
         &self,
         request: R,
         timeout: Duration,
-        add: impl Fn(&mut R::Reply, R::Reply),
+        merge: impl Fn(&mut R::Reply, R::Reply),
     ) -> Gathered<R::Reply> {
-        let mut found = R::Reply::default();
+        let mut merged = R::Reply::default();
         // A cluster with an older node has no catalog, and so no sinks.
         if !self.cluster.supports::<R>() {
             let missing = Vec::new();
-            return Gathered { found, missing };
+            return Gathered {
+                found: merged,
+                missing,
+            };
         }
+
         let replies = self.cluster.call_all(request, timeout).await;
         for (_, reply) in replies.by_node {
-            add(&mut found, reply);
+            merge(&mut merged, reply);
         }
         Gathered {
-            found,
+            found: merged,
             missing: replies.missing,
         }
     }
 
     /// Returns the status of each sink.
     pub fn statuses(&self) -> BoxFuture<'_, Gathered<BTreeMap<Name, Status>>> {
-        let add = |all: &mut BTreeMap<Name, Status>, some: BTreeMap<Name, Status>| {
-            for (name, status) in some {
-                all.entry(name).or_default().add(status);
+        let merge = |merged: &mut BTreeMap<Name, Status>, statuses: BTreeMap<Name, Status>| {
+            for (name, status) in statuses {
+                merged.entry(name).or_default().add(status);
             }
         };
-        Box::pin(self.gather(GetSinkStatuses, STATUS_TIMEOUT, add))
+        Box::pin(self.gather(GetSinkStatuses, STATUS_TIMEOUT, merge))
     }
 
     /// Tests the connection from this node. Returns the node's ID and a description of the result.
@@ -113,22 +117,24 @@ impl SinkService {
         sink: Name,
         limit: usize,
     ) -> BoxFuture<'_, Gathered<Vec<DeadLetter>>> {
-        let add = move |all: &mut Vec<DeadLetter>, some| {
-            all.extend(some);
-            all.sort_by_key(|letter| letter.at);
-            all.truncate(limit);
+        let merge = move |merged: &mut Vec<DeadLetter>, letters| {
+            merged.extend(letters);
+            merged.sort_by_key(|letter| letter.at);
+            merged.truncate(limit);
         };
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        Box::pin(self.gather(ListDeadLetters { sink, limit }, DEAD_LETTER_TIMEOUT, add))
+        Box::pin(self.gather(ListDeadLetters { sink, limit }, DEAD_LETTER_TIMEOUT, merge))
     }
 
     /// Moves the dead letters back into the spools and returns their number.
     pub fn retry_dead_letters(&self, sink: Name) -> BoxFuture<'_, Gathered<u64>> {
-        Box::pin(
-            self.gather(RetryDeadLetters(sink), DEAD_LETTER_TIMEOUT, |all, count| {
-                *all += count;
-            }),
-        )
+        Box::pin(self.gather(
+            RetryDeadLetters(sink),
+            DEAD_LETTER_TIMEOUT,
+            |total, count| {
+                *total += count;
+            },
+        ))
     }
 
     /// Deletes the dead letters and returns their number.
@@ -136,7 +142,7 @@ impl SinkService {
         Box::pin(self.gather(
             DeleteDeadLetters(sink),
             DEAD_LETTER_TIMEOUT,
-            |all, count| *all += count,
+            |total, count| *total += count,
         ))
     }
 }

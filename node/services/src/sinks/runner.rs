@@ -61,9 +61,9 @@ impl SinkRunner {
         broker: &Arc<Broker>,
         kv: WeakKvStore,
         clock: &Arc<dyn Clock>,
-        adopted: watch::Sender<u64>,
+        adopted_revision: watch::Sender<u64>,
     ) -> Self {
-        let data: &Path = &settings.data_dir;
+        let data_dir: &Path = &settings.data_dir;
         let host = SinkHost {
             me: nodes.me(),
             nodes: Arc::downgrade(nodes),
@@ -71,31 +71,38 @@ impl SinkRunner {
             broker: Arc::downgrade(broker),
             kv,
             clock: Arc::clone(clock),
-            free_bytes: file_system_probe(data),
+            free_bytes: file_system_probe(data_dir),
             reserve_bytes: settings.reserve_bytes,
             history_bytes: settings.history_bytes,
         };
-        let sinks = Arc::new(Sinks::new(&data.join(SPOOLS), Arc::new(host)));
+        let sinks = Arc::new(Sinks::new(&data_dir.join(SPOOLS), Arc::new(host)));
         sinks.reconcile(read_definitions(catalog)).await;
+
         let reloader = Reloader {
             catalog: Arc::clone(catalog),
             sinks: Arc::clone(&sinks),
-            adopted,
+            adopted: adopted_revision,
             known: None,
             has_orphans: false,
         };
-        let follower = Task::new("sink_reload")
+        let reload_task = Task::new("sink_reload")
             .every(ORPHAN_CHECK_INTERVAL)
             .on(catalog.watch())
             .spawn(reloader, |reloader| Box::pin(reloader.run()));
-        Self { sinks, follower }
+        Self {
+            sinks,
+            follower: reload_task,
+        }
     }
 
     /// Stops the sinks. Undelivered records stay in the spools for the next start.
-    pub async fn stop(self, patience: Duration) {
+    pub async fn stop(self, time_limit: Duration) {
         drop(self.follower);
-        let stopped = self.sinks.stop(FLUSH_TIMEOUT.min(patience / 2));
-        if timeout(patience.max(FLUSH_TIMEOUT), stopped).await.is_err() {
+        let stopped = self.sinks.stop(FLUSH_TIMEOUT.min(time_limit / 2));
+        if timeout(time_limit.max(FLUSH_TIMEOUT), stopped)
+            .await
+            .is_err()
+        {
             tracing::warn!("the disk does not respond: spools may be missing their latest records");
         }
     }
@@ -112,11 +119,16 @@ struct Reloader {
 
 impl Reloader {
     async fn run(&mut self) -> TaskResult {
-        let (catalog, sinks) = (&self.catalog, &self.sinks);
+        let catalog = &self.catalog;
+        let sinks = &self.sinks;
         let revision = *catalog.watch().borrow();
         let revisions = catalog.read(|catalog| {
-            let all = catalog.list(Kind::Sink, None);
-            Some(all.map(|(_, one)| one.revision).collect::<Vec<_>>())
+            let resources = catalog.list(Kind::Sink, None);
+            Some(
+                resources
+                    .map(|(_, resource)| resource.revision)
+                    .collect::<Vec<_>>(),
+            )
         });
         if self.known != revisions {
             self.known = revisions;
@@ -124,6 +136,7 @@ impl Reloader {
             self.has_orphans = !sinks.orphans().await.is_empty();
         }
         self.adopted.send_replace(revision);
+
         // After a start, the local catalog may still lack a sink whose spool exists.
         if self.has_orphans {
             catalog.catch_up().await.map_err(TaskError::transient)?;
@@ -141,12 +154,12 @@ fn read_definitions(catalog: &CatalogStore) -> BTreeMap<Name, SinkDefinition> {
         let sink = Sink::from_resource(resource).inspect_err(|InvalidField { pointer, detail }| {
             tracing::error!(sink = %name, pointer, detail, "this release cannot run the sink");
         });
-        let defined = SinkDefinition {
+        let definition = SinkDefinition {
             created: Sink::creation_revision(resource),
             revision: resource.revision,
             sink: sink.ok(),
         };
-        (name.clone(), defined)
+        (name.clone(), definition)
     };
     catalog.read(|catalog| catalog.list(Kind::Sink, None).map(read).collect())
 }
@@ -157,9 +170,9 @@ pub fn check(catalog: &CatalogStore, change: &Change) -> Result<(), ChangeError>
         return Ok(());
     }
     match catalog.read(|catalog| decide(catalog, change, 0, Timestamp::default())) {
-        Ok(Decision::Put(made)) => {
-            let checked = Sink::from_resource(&made).and_then(|sink| umbel_sinks::check(&sink));
-            checked.map_err(ChangeError::Invalid)
+        Ok(Decision::Put(resource)) => {
+            let result = Sink::from_resource(&resource).and_then(|sink| umbel_sinks::check(&sink));
+            result.map_err(ChangeError::Invalid)
         },
         // The catalog reports any error when it applies the change.
         _ => Ok(()),
@@ -279,12 +292,12 @@ impl Host for SinkHost {
             let broker = self.broker.upgrade();
             let broker =
                 broker.ok_or_else(|| BridgePublishError::Unavailable(STOPPING.to_owned()))?;
-            let published = broker.publish_with_retries(message).await;
-            published.map_err(|refused| match refused {
-                PublishError::Unavailable => BridgePublishError::Unavailable(refused.to_string()),
-                PublishError::QuotaExceeded => BridgePublishError::Busy(refused.to_string()),
+            let result = broker.publish_with_retries(message).await;
+            result.map_err(|error| match error {
+                PublishError::Unavailable => BridgePublishError::Unavailable(error.to_string()),
+                PublishError::QuotaExceeded => BridgePublishError::Busy(error.to_string()),
                 PublishError::Topic(_) | PublishError::Retain | PublishError::TooLarge => {
-                    BridgePublishError::Refused(refused.to_string())
+                    BridgePublishError::Refused(error.to_string())
                 },
             })
         })

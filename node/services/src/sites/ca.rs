@@ -30,7 +30,7 @@ const SITE_LINK_ACTOR: &str = "$site-link";
 fn change(name: &str, verb: Verb) -> Result<Change, LinkError> {
     Ok(Change {
         kind: Kind::Authority,
-        name: Name::parse(name).map_err(|why| LinkError::Conflict(why.to_string()))?,
+        name: Name::parse(name).map_err(|error| LinkError::Conflict(error.to_string()))?,
         verb,
         conditions: Conditions::default(),
         by: SITE_LINK_ACTOR.to_owned(),
@@ -40,11 +40,11 @@ fn change(name: &str, verb: Verb) -> Result<Change, LinkError> {
 impl SiteService {
     /// Returns the site's CA certificate from the local catalog.
     pub(super) fn site_ca(&self, site: &str) -> Option<CertificateDer<'static>> {
-        let all = self.signers.catalog_cas();
-        let found = all
+        let cas = self.signers.catalog_cas();
+        let site_ca = cas
             .iter()
-            .find(|one| one.name.as_str().strip_prefix(LINK_CA_PREFIX) == Some(site));
-        found.map(|one| one.certificate.clone())
+            .find(|ca| ca.name.as_str().strip_prefix(LINK_CA_PREFIX) == Some(site));
+        site_ca.map(|ca| ca.certificate.clone())
     }
 
     fn is_renewal_due(&self, certificate: &CertificateDer<'_>) -> bool {
@@ -72,26 +72,28 @@ impl SiteService {
     pub(super) async fn ensure_site_ca(
         &self,
         dialer: &Dialer,
-        trusted: Option<CertificateId>,
+        trusted_id: Option<CertificateId>,
     ) -> Result<(), LinkError> {
         let site = dialer.site();
-        let own = if let Some(own) = self.site_ca(site) {
-            own
+        let local_ca = if let Some(local_ca) = self.site_ca(site) {
+            local_ca
         } else {
             // Store the key before the cloud trusts it. Issued certificates stay valid, because the
             // cloud signs the same name and key.
             let signer = Signer::create(&site_ca_name(site), self.signers.now());
-            let signer = signer.map_err(|why| LinkError::Conflict(why.to_string()))?;
+            let signer = signer.map_err(|error| LinkError::Conflict(error.to_string()))?;
             let description = "Signs the devices of this site, for here and for the cloud";
             let spec = json!({"description": description, "certificate": signer.certificate().pem, "key": signer.key()});
             self.store_ca(site, Verb::Create(spec.to_string())).await?;
             signer.certificate().der.clone()
         };
-        if trusted == Some(certificate_id(&own)) && !self.is_renewal_due(&own) {
+
+        if trusted_id == Some(certificate_id(&local_ca)) && !self.is_renewal_due(&local_ca) {
             return Ok(());
         }
+
         let CloudResponse::Certified(certificate) =
-            dialer.call(&SiteRequest::Certify(pem(&own))).await?
+            dialer.call(&SiteRequest::Certify(pem(&local_ca))).await?
         else {
             return Err(unexpected_response());
         };
@@ -101,20 +103,27 @@ impl SiteService {
 
     /// In the cloud: trusts a certificate's key as the site's CA, and returns the certificate for
     /// that key.
-    pub(super) async fn certify(&self, site: &str, shown: &str) -> Result<String, LinkError> {
-        let wrong = |why: &str| LinkError::Invalid("#", format!("the CA of the site: {why}"));
-        let shown = CertificateDer::from_pem_slice(shown.as_bytes())
-            .map_err(|_foreign| wrong("it is not a certificate"))?;
-        let request =
-            SigningRequest::from_certificate(&shown).map_err(|why| wrong(&why.to_string()))?;
-        if subject(&shown) != site_ca_name(site) {
-            return Err(wrong("it has another name"));
+    pub(super) async fn certify(
+        &self,
+        site: &str,
+        submitted_ca: &str,
+    ) -> Result<String, LinkError> {
+        let invalid =
+            |reason: &str| LinkError::Invalid("#", format!("the CA of the site: {reason}"));
+        let submitted_ca = CertificateDer::from_pem_slice(submitted_ca.as_bytes())
+            .map_err(|_error| invalid("it is not a certificate"))?;
+        let csr = SigningRequest::from_certificate(&submitted_ca)
+            .map_err(|reason| invalid(&reason.to_string()))?;
+        if subject(&submitted_ca) != site_ca_name(site) {
+            return Err(invalid("it has another name"));
         }
-        let mut known = self.site_ca(site);
-        if let Some(replaced) = known.take_if(|known| !request.is_for_key_of(known)) {
+
+        let mut existing = self.site_ca(site);
+        if let Some(replaced) = existing.take_if(|existing| !csr.is_for_key_of(existing)) {
             self.retire(site, &replaced).await?;
         }
-        let end = |certificate: &CertificateDer<'_>| {
+
+        let expiry = |certificate: &CertificateDer<'_>| {
             ValidityPeriod::from_certificate(certificate)
                 .ok()
                 .map(ValidityPeriod::expires_at)
@@ -122,13 +131,14 @@ impl SiteService {
         // If no CA may sign intermediates, trust the self-signed certificate.
         let next = self
             .signers
-            .sign_site(site, &request)
-            .map_or(shown, |signed| signed.der);
-        if let Some(known) =
-            known.filter(|known| !self.is_renewal_due(known) || end(&next) <= end(known))
+            .sign_site(site, &csr)
+            .map_or(submitted_ca, |signed| signed.der);
+        if let Some(existing) = existing
+            .filter(|existing| !self.is_renewal_due(existing) || expiry(&next) <= expiry(existing))
         {
-            return Ok(pem(&known));
+            return Ok(pem(&existing));
         }
+
         let description = "Signs at a linked site, which has its key";
         let spec = json!({"description": description, "certificate": pem(&next), "site": site, "only_site": true});
         self.store_ca(site, Verb::Replace(spec.to_string())).await?;
@@ -137,11 +147,12 @@ impl SiteService {
 
     /// In the cloud: keeps trusting the CA of a site's previous machine, whose certificates the devices still have.
     async fn retire(&self, site: &str, certificate: &CertificateDer<'_>) -> Result<(), LinkError> {
-        for (name, end) in self.retired(site) {
-            if end.is_some_and(|end| end < self.signers.now()) {
+        for (name, expires_at) in self.retired(site) {
+            if expires_at.is_some_and(|expires_at| expires_at < self.signers.now()) {
                 self.delete_ca(&name).await?;
             }
         }
+
         let name = format!(
             "{RETIRED_CA_PREFIX}{:.16}",
             certificate_id(certificate).to_string()
@@ -153,16 +164,16 @@ impl SiteService {
 
     /// The names of a site's retired CAs, and when they expire.
     fn retired(&self, site: &str) -> Vec<(String, Option<Timestamp>)> {
-        let all = self.signers.catalog_cas();
-        let retired = all.iter().filter(|one| {
-            one.name.as_str().starts_with(RETIRED_CA_PREFIX)
-                && one.authority.site.as_ref().map(Name::as_str) == Some(site)
+        let cas = self.signers.catalog_cas();
+        let retired = cas.iter().filter(|ca| {
+            ca.name.as_str().starts_with(RETIRED_CA_PREFIX)
+                && ca.authority.site.as_ref().map(Name::as_str) == Some(site)
         });
         retired
-            .map(|one| {
+            .map(|ca| {
                 (
-                    one.name.to_string(),
-                    ValidityPeriod::from_certificate(&one.certificate)
+                    ca.name.to_string(),
+                    ValidityPeriod::from_certificate(&ca.certificate)
                         .ok()
                         .map(ValidityPeriod::expires_at),
                 )

@@ -36,50 +36,51 @@ impl SiteService {
         body: &[u8],
         fetches_jobs: bool,
     ) -> Result<Vec<u8>, LinkError> {
-        let (shown, party) = (
-            digest(secret),
-            LinkedSite {
-                site: site.to_owned(),
-                end: SyncSide::Cloud,
-            },
-        );
+        let secret_digest = digest(secret);
+        let linked_site = LinkedSite {
+            site: site.to_owned(),
+            end: SyncSide::Cloud,
+        };
         let link = self.site_store()?.link(site).await?;
-        let is_known = link.is_some_and(|link| link.verify_secret(&shown));
-        let call: SiteRequest = wire::decode(body)?;
-        if !is_known && !matches!(call, SiteRequest::Join(_)) {
+        let is_authenticated = link.is_some_and(|link| link.verify_secret(&secret_digest));
+        let request: SiteRequest = wire::decode(body)?;
+        if !is_authenticated && !matches!(request, SiteRequest::Join(_)) {
             return Err(UNKNOWN_SITE);
         }
+
         if !fetches_jobs
-            && matches!(call, SiteRequest::Sync(_))
+            && matches!(request, SiteRequest::Sync(_))
             && let Err(error) = Box::pin(self.decline_jobs(site)).await
         {
             tracing::debug!(site, %error, "the jobs of an older site stay open until its next call");
         }
 
-        let reply = Box::pin(self.dispatch(&party, &shown, call)).await?;
-        let reply = wire::encode(&reply)?;
-        metrics::count_bytes(site, reply.len(), body.len());
-        Ok(reply)
+        let response = Box::pin(self.dispatch(&linked_site, &secret_digest, request)).await?;
+        let response = wire::encode(&response)?;
+        metrics::count_bytes(site, response.len(), body.len());
+        Ok(response)
     }
 
     async fn dispatch(
         &self,
-        party: &LinkedSite,
-        shown: &Digest,
-        call: SiteRequest,
+        linked_site: &LinkedSite,
+        secret_digest: &Digest,
+        request: SiteRequest,
     ) -> Result<CloudResponse, LinkError> {
-        let site = party.site.as_str();
-        Ok(match call {
-            SiteRequest::Join(secret) => self.admit(site, shown, secret).await?,
+        let site = linked_site.site.as_str();
+        Ok(match request {
+            SiteRequest::Join(secret) => self.admit(site, secret_digest, secret).await?,
             SiteRequest::Sync(batch) => CloudResponse::Synced(Box::new(
-                Box::pin(self.handle_batch(party, shown, *batch)).await?,
+                Box::pin(self.handle_batch(linked_site, secret_digest, *batch)).await?,
             )),
             SiteRequest::Manifest => self.manifest(site).await?,
             SiteRequest::Fetch(keys) => self.fetch(site, &keys).await?,
             SiteRequest::Certify(certificate) => {
                 CloudResponse::Certified(self.certify(site, &certificate).await?)
             },
-            SiteRequest::Deletions(done) => Box::pin(self.exchange_deletions(site, &done)).await?,
+            SiteRequest::Deletions(report) => {
+                Box::pin(self.exchange_deletions(site, &report)).await?
+            },
             SiteRequest::Commands(after) => Box::pin(self.list_commands(site, after)).await?,
             SiteRequest::Report(reports) => Box::pin(self.store_reports(site, reports)).await?,
             SiteRequest::Jobs(after) => {
@@ -94,7 +95,7 @@ impl SiteService {
             SiteRequest::File(part) => Box::pin(self.read_file(part)).await?,
             SiteRequest::Obsolete(mirrors) => Box::pin(self.find_obsolete(mirrors)).await?,
             SiteRequest::Wait(edition) | SiteRequest::WaitWithCommands(edition) => {
-                let with_commands = matches!(call, SiteRequest::WaitWithCommands(_));
+                let with_commands = matches!(request, SiteRequest::WaitWithCommands(_));
                 CloudResponse::Waited(Box::pin(self.long_poll(site, edition, with_commands)).await?)
             },
         })
@@ -106,58 +107,65 @@ impl SiteService {
         token: &Digest,
         secret: Digest,
     ) -> Result<CloudResponse, LinkError> {
-        let (rows, now) = (self.site_store()?, self.now());
-        let admitted = rows.change(site, |link| {
+        let store = self.site_store()?;
+        let now = self.now();
+        let update = store.change(site, |link| {
             let link = link.as_mut()?;
             link.accept_join(token, secret, now)
                 .then_some(link.generation)
         });
-        let generation = admitted.await?.ok_or(INVALID_TOKEN)?;
+        let generation = update.await?.ok_or(INVALID_TOKEN)?;
         tracing::info!(site, "an edge site has joined");
         Ok(CloudResponse::Joined(generation))
     }
 
     async fn handle_batch(
         &self,
-        party: &LinkedSite,
-        shown: &Digest,
+        linked_site: &LinkedSite,
+        secret_digest: &Digest,
         batch: SyncRequest,
     ) -> Result<SyncResponse, LinkError> {
-        let (rows, site) = (self.site_store()?, party.site.as_str());
+        let store = self.site_store()?;
+        let site = linked_site.site.as_str();
         let sent = count_settled(batch.receipts.iter().map(|(_, verdict)| *verdict));
-        rows.record_receipts(party, batch.receipts).await?;
-        let records: Vec<_> = batch
+        store.record_receipts(linked_site, batch.receipts).await?;
+
+        let record_flags: Vec<_> = batch
             .changes
             .iter()
-            .map(|one| matches!(one.item(), SyncItem::Device(_)))
+            .map(|entry| matches!(entry.item(), SyncItem::Device(_)))
             .collect();
-        let verdicts = self.apply_incoming(party, batch.changes).await;
+        let verdicts = self.apply_incoming(linked_site, batch.changes).await;
         // The events of a device that is not here yet would be dropped.
-        let has_records = records
+        let has_records = record_flags
             .iter()
             .zip(&verdicts)
-            .all(|(is_record, one)| !is_record || *one == Verdict::Settled);
-        let events: usize = batch.events.values().map(Vec::len).sum();
+            .all(|(is_record, entry)| !is_record || *entry == Verdict::Settled);
+        let event_count: usize = batch.events.values().map(Vec::len).sum();
         let has_events = has_records && self.store_events(site, batch.events).await;
         let received =
-            count_settled(verdicts.iter().copied()) + if has_events { events } else { 0 };
-        let restores = self.rollback_marker(rows.links(Some(site)).await?.1);
+            count_settled(verdicts.iter().copied()) + if has_events { event_count } else { 0 };
+
+        let restores = self.rollback_marker(store.links(Some(site)).await?.1);
         let now = self.now();
-        let answered = rows.change(site, |link| {
-            let link = link.as_mut().filter(|link| link.verify_secret(shown))?;
+        let update = store.change(site, |link| {
+            let link = link
+                .as_mut()
+                .filter(|link| link.verify_secret(secret_digest))?;
             link.record_batch(&batch.greeting, restores, now);
             (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
             Some((link.number, link.generation, link.filled != link.generation))
         });
-        let (number, generation, is_preparing) = answered.await?.ok_or(UNKNOWN_SITE)?;
+        let (number, generation, is_preparing) = update.await?.ok_or(UNKNOWN_SITE)?;
         metrics::count_changes(site, sent, received);
+
         let outgoing = if batch.wanted == 0 {
             Outgoing {
-                waiting: rows.backlog(site, COUNTED_MAX).await?.count,
+                waiting: store.backlog(site, COUNTED_MAX).await?.count,
                 ..Outgoing::default()
             }
         } else {
-            self.collect_outgoing(party, batch.wanted.min(BATCH_BYTES))
+            self.collect_outgoing(linked_site, batch.wanted.min(BATCH_BYTES))
                 .await?
         };
         Ok(SyncResponse {
@@ -180,17 +188,16 @@ impl SiteService {
         edition: u64,
         with_commands: bool,
     ) -> Result<bool, LinkError> {
-        let _place = self
+        let _permit = self
             .waiting
             .try_acquire()
             .map_err(|_full| Refused::Overloaded)?;
-        let (rows, until) = (
-            self.site_store()?,
-            Instant::now() + SyncSchedule::LONG_POLL_TIMEOUT,
-        );
-        while Instant::now() < until {
+        let store = self.site_store()?;
+        let deadline = Instant::now() + SyncSchedule::LONG_POLL_TIMEOUT;
+
+        while Instant::now() < deadline {
             if self.edition() != edition
-                || rows.backlog(site, 1).await?.count > 0
+                || store.backlog(site, 1).await?.count > 0
                 || with_commands && self.has_new_commands(site).await?
             {
                 return Ok(true);

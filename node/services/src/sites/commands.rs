@@ -70,11 +70,13 @@ impl SiteService {
                 limit: DEVICES_MAX,
             };
             let mut devices = executions.devices_of_site(listing).await?;
+
             let fetch = |device| executions.request(device, Request::FetchForSite(site.to_owned()));
-            let (mut page, mut bytes) = (Vec::new(), 0);
+            let mut page = Vec::new();
+            let mut bytes = 0;
             for reply in try_join_all(devices.iter().map(fetch)).await? {
-                let open = reply.map_err(|why| LinkError::Conflict(why.message))?;
-                for execution in &open.executions {
+                let pending = reply.map_err(|rejection| LinkError::Conflict(rejection.message))?;
+                for execution in &pending.executions {
                     let command = SiteCommand::new(execution, self.now());
                     bytes += command.as_ref().map_or(0, SiteCommand::estimated_bytes);
                     page.extend(command);
@@ -83,6 +85,7 @@ impl SiteService {
                     break;
                 }
             }
+
             after = devices.pop();
             if !page.is_empty() || after.is_none() {
                 return Ok(CloudResponse::Commands(page));
@@ -97,11 +100,11 @@ impl SiteService {
         reports: Vec<SiteReport>,
     ) -> Result<CloudResponse, LinkError> {
         let executions = &self.certificates.router.executions()?;
-        let adopted = reports.into_iter().map(|report| async move {
+        let writes = reports.into_iter().map(|report| async move {
             let device = report.key.device.clone();
             executions.report_of_site(&device, site, report).await
         });
-        try_join_all(adopted).await?;
+        try_join_all(writes).await?;
         Ok(CloudResponse::Reported)
     }
 
@@ -113,35 +116,41 @@ impl SiteService {
         previous: CommandProgress,
     ) -> Result<CommandProgress, LinkError> {
         let executions = self.certificates.router.executions()?;
-        let (mut after, mut is_open, mut has_moved) = (None, false, false);
+        let mut after = None;
+        let mut is_open = false;
+        let mut has_progressed = false;
         let mut listed = BTreeSet::new();
+
         loop {
-            let asked_at = self.now();
+            let requested_at = self.now();
             let page = match dialer.call(&SiteRequest::Commands(after.clone())).await {
                 Ok(CloudResponse::Commands(page)) => page,
                 Ok(_) => return Err(unexpected_response()),
                 // A cloud of release 0.2 rejects this call. After any other failure, the commands stay pending there.
                 Err(_) if after.is_none() => return Ok(CommandProgress::Unknown),
-                Err(why) => return Err(why),
+                Err(error) => return Err(error),
             };
             let Some(last) = page.last() else {
                 if previous == CommandProgress::Unknown {
                     Box::pin(cancel_unlisted(&executions, &listed)).await?;
                 }
-                return Ok(match (is_open, has_moved) {
+                return Ok(match (is_open, has_progressed) {
                     (false, _) => CommandProgress::Finished,
                     (true, false) => CommandProgress::Waiting,
                     (true, true) => CommandProgress::Moving,
                 });
             };
+
             after = Some(last.key.device.clone());
             listed.extend(page.iter().map(SiteCommand::local_key));
-            let by_device = page.chunk_by(|one, next| one.key.device == next.key.device);
-            let run = by_device.map(|commands| self.run_in_order(&executions, commands, asked_at));
-            let reports = try_join_all(run.collect::<Vec<_>>()).await?;
+            let by_device = page.chunk_by(|command, next| command.key.device == next.key.device);
+            let runs =
+                by_device.map(|commands| self.run_in_order(&executions, commands, requested_at));
+            let reports = try_join_all(runs.collect::<Vec<_>>()).await?;
             let reports: Vec<_> = reports.into_iter().flatten().collect();
+
             is_open |= reports.len() < page.len() || reports.iter().any(SiteReport::is_open);
-            has_moved |= !reports.is_empty();
+            has_progressed |= !reports.is_empty();
             send_reports(dialer, reports).await?;
         }
     }
@@ -150,15 +159,16 @@ impl SiteService {
         &self,
         executions: &Executions,
         commands: &[SiteCommand],
-        asked_at: Timestamp,
+        requested_at: Timestamp,
     ) -> Result<Vec<SiteReport>, Refused> {
         let mut reports = Vec::new();
         for command in commands {
             let device = &command.key.device;
-            if let Some(skipped) = superseded(executions, command, asked_at).await? {
-                reports.push(skipped);
+            if let Some(report) = superseded(executions, command, requested_at).await? {
+                reports.push(report);
                 continue;
             }
+
             let mut outcome = request_execution(executions, device, command.request()).await?;
             if let Ok(local) = &outcome
                 && let Some(cancel) = command.cancellation(local)
@@ -193,7 +203,7 @@ async fn cancel_unlisted(executions: &Executions, listed: &BTreeSet<Key>) -> Res
 async fn superseded(
     executions: &Executions,
     command: &SiteCommand,
-    asked_at: Timestamp,
+    requested_at: Timestamp,
 ) -> Result<Option<SiteReport>, Refused> {
     let Some(name) = command.new_state() else {
         return Ok(None);
@@ -206,20 +216,20 @@ async fn superseded(
         after: None,
         limit: usize::MAX,
     };
-    Ok(command.superseded(&list_all(executions, listing).await?, asked_at))
+    Ok(command.superseded(&list_all(executions, listing).await?, requested_at))
 }
 
 pub(super) async fn list_all(
     executions: &Executions,
     mut listing: Listing,
 ) -> Result<Vec<Execution>, Refused> {
-    let mut all = Vec::new();
+    let mut results = Vec::new();
     loop {
         let page = executions.list(listing.clone()).await?;
-        all.extend(page.executions);
+        results.extend(page.executions);
         listing.after = page.next;
         if listing.after.is_none() {
-            return Ok(all);
+            return Ok(results);
         }
     }
 }
@@ -247,8 +257,8 @@ pub(super) async fn send_reports(
             bytes <= BATCH_BYTES as usize
         });
         let count = fitting.count().max(1);
-        let call = SiteRequest::Report(reports.drain(..count).collect());
-        if dialer.call(&call).await? != CloudResponse::Reported {
+        let request = SiteRequest::Report(reports.drain(..count).collect());
+        if dialer.call(&request).await? != CloudResponse::Reported {
             return Err(unexpected_response());
         }
     }

@@ -29,7 +29,7 @@ fn key(site: &str) -> String {
 
 fn parse_deletions(stored: Option<&str>) -> Result<Vec<Deletion>, LinkError> {
     let list = stored.map_or_else(|| Ok(Vec::new()), serde_json::from_str);
-    list.map_err(|_quotes_a_person| {
+    list.map_err(|_contains_personal_data| {
         LinkError::Conflict("the pending deletions of a site cannot be read".to_owned())
     })
 }
@@ -69,35 +69,39 @@ impl SiteService {
     /// Orders a deletion on the other side of each link in the caller's scope, unless it is a dry run.
     pub(super) async fn order_deletion(
         &self,
-        wanted: &PersonDeletion,
+        request: &PersonDeletion,
         is_dry_run: bool,
     ) -> Result<PendingDeletion, LinkError> {
         let (links, _) = self.site_store()?.links(None).await?;
-        let scope = wanted.events.devices.clone();
+        let scope = request.events.devices.clone();
         let scope = scope.map_or(AccessScope::Everything, AccessScope::Devices);
-        let (mut pending, now) = (PendingDeletion::default(), self.now());
+
+        let mut pending = PendingDeletion::default();
+        let now = self.now();
         for (site, link) in links {
             let is_cloud = link.side() == SyncSide::Cloud;
-            let with_enrollments = is_cloud && wanted.enrollments.covers_site(Verb::Write, &site);
+            let with_enrollments = is_cloud && request.enrollments.covers_site(Verb::Write, &site);
             let is_in_scope = !is_cloud || with_enrollments || scope.covers_site(Verb::Read, &site);
             if !link.is_joined() || !is_in_scope {
                 continue;
             }
+
             let list = self.edit_deletions(&site, |list| {
                 if !is_dry_run {
-                    let next = list.iter().map(|one| one.number + 1).max();
-                    let order = Deletion {
+                    let next = list.iter().map(|entry| entry.number + 1).max();
+                    let deletion = Deletion {
                         number: next.unwrap_or_default().max(now.millis()),
-                        events: wanted.events.clone(),
+                        events: request.events.clone(),
                         enrolled_until: with_enrollments.then_some(now),
                     };
-                    list.retain(|other| !order.covers(other));
-                    list.push(order);
+                    list.retain(|other| !deletion.covers(other));
+                    list.push(deletion);
                 }
             });
             let list = list.await?;
-            let person = &wanted.events.person;
-            if list.iter().any(|one| one.events.person == *person) {
+
+            let person = &request.events.person;
+            if list.iter().any(|entry| entry.events.person == *person) {
                 if is_cloud {
                     pending.sites.push(site);
                 } else {
@@ -114,23 +118,28 @@ impl SiteService {
         site: &str,
         report: &DeletionReport,
     ) -> Result<CloudResponse, LinkError> {
-        let of_site = Query::parse(&format!("site:\"{site}\""));
-        let of_site = of_site.map_err(|why| LinkError::Conflict(why.to_string()))?;
-        for order in report.ordered.iter().take(BATCH_MAX) {
+        let site_query = Query::parse(&format!("site:\"{site}\""));
+        let site_query = site_query.map_err(|error| LinkError::Conflict(error.to_string()))?;
+
+        for deletion in report.ordered.iter().take(BATCH_MAX) {
             // A site can delete only the events of its own devices.
-            let scope = order.events.devices.as_ref();
+            let scope = deletion.events.devices.as_ref();
             let events = Filter {
-                devices: Some(scope.map_or_else(|| of_site.clone(), |scope| of_site.and(scope))),
-                ..order.events.clone()
+                devices: Some(
+                    scope.map_or_else(|| site_query.clone(), |scope| site_query.and(scope)),
+                ),
+                ..deletion.events.clone()
             };
             self.delete_events_of_person(events).await?;
         }
-        for order in self.edit_deletions(site, |_| {}).await? {
-            if report.done.contains(&order.number) {
+
+        for deletion in self.edit_deletions(site, |_| {}).await? {
+            if report.done.contains(&deletion.number) {
                 // The site may have sent more events before it carried out the order.
-                self.delete_events_of_person(order.events).await?;
+                self.delete_events_of_person(deletion.events).await?;
             }
         }
+
         let mut next = self.remove_deletions(site, &report.done).await?;
         next.truncate(BATCH_MAX);
         Ok(CloudResponse::Deletions(next))
@@ -144,34 +153,46 @@ impl SiteService {
     /// At the site, before an exchange: deletes events on both sides, so that they are not sent and newer ones stay.
     /// Returns whether [`Self::finish_deletions`] has work to do.
     pub(super) async fn begin_deletions(&self, dialer: &Dialer) -> Result<bool, LinkError> {
-        let mut own = self.edit_deletions(dialer.site(), |_| {}).await?;
-        let has_more = own.len() > BATCH_MAX || own.iter().any(Deletion::is_scoped);
-        own.retain(|order| !order.is_scoped());
-        let Some(orders) = self.report_deletions(dialer, Vec::new(), own).await? else {
+        let mut local_deletions = self.edit_deletions(dialer.site(), |_| {}).await?;
+        let has_more =
+            local_deletions.len() > BATCH_MAX || local_deletions.iter().any(Deletion::is_scoped);
+        local_deletions.retain(|deletion| !deletion.is_scoped());
+        let Some(cloud_deletions) = self
+            .report_deletions(dialer, Vec::new(), local_deletions)
+            .await?
+        else {
             return Ok(false);
         };
-        for order in orders.iter().filter(|order| !order.is_scoped()) {
-            self.delete_events_of_person(order.events.clone()).await?;
+        for deletion in cloud_deletions
+            .iter()
+            .filter(|deletion| !deletion.is_scoped())
+        {
+            self.delete_events_of_person(deletion.events.clone())
+                .await?;
         }
-        Ok(has_more || !orders.is_empty())
+        Ok(has_more || !cloud_deletions.is_empty())
     }
 
     /// At the site, once both sides have the same records and lists: carries out and confirms the orders of both sides.
     pub(super) async fn finish_deletions(&self, dialer: &Dialer) -> Result<(), LinkError> {
-        let mut done = Vec::new();
+        let mut completed = Vec::new();
         for _ in 0..=PENDING_MAX / BATCH_MAX {
-            let own = self.edit_deletions(dialer.site(), |_| {}).await?;
-            let has_more = own.len() > BATCH_MAX;
-            let confirmed = std::mem::take(&mut done);
-            let Some(orders) = self.report_deletions(dialer, confirmed, own).await? else {
+            let local_deletions = self.edit_deletions(dialer.site(), |_| {}).await?;
+            let has_more = local_deletions.len() > BATCH_MAX;
+            let confirmed = std::mem::take(&mut completed);
+            let Some(cloud_deletions) = self
+                .report_deletions(dialer, confirmed, local_deletions)
+                .await?
+            else {
                 break;
             };
-            for order in orders {
-                self.remove_enrollments(dialer.site(), &order).await?;
-                self.delete_events_of_person(order.events).await?;
-                done.push(order.number);
+
+            for deletion in cloud_deletions {
+                self.remove_enrollments(dialer.site(), &deletion).await?;
+                self.delete_events_of_person(deletion.events).await?;
+                completed.push(deletion.number);
             }
-            if done.is_empty() && !has_more {
+            if completed.is_empty() && !has_more {
                 break;
             }
         }
@@ -182,45 +203,52 @@ impl SiteService {
     async fn report_deletions(
         &self,
         dialer: &Dialer,
-        done: Vec<u64>,
-        mut ordered: Vec<Deletion>,
+        completed: Vec<u64>,
+        mut requested: Vec<Deletion>,
     ) -> Result<Option<Vec<Deletion>>, LinkError> {
-        ordered.truncate(BATCH_MAX);
-        let sent: Vec<_> = ordered.iter().map(|order| order.number).collect();
-        let call = SiteRequest::Deletions(DeletionReport { done, ordered });
+        requested.truncate(BATCH_MAX);
+        let sent: Vec<_> = requested.iter().map(|deletion| deletion.number).collect();
+        let request = SiteRequest::Deletions(DeletionReport {
+            done: completed,
+            ordered: requested,
+        });
         // A cloud of release 0.2 rejects this call. After any failure, the deletions stay pending.
-        let Ok(CloudResponse::Deletions(orders)) = dialer.call(&call).await else {
+        let Ok(CloudResponse::Deletions(cloud_deletions)) = dialer.call(&request).await else {
             return Ok(None);
         };
+
         if !sent.is_empty() {
             self.remove_deletions(dialer.site(), &sent).await?;
         }
-        Ok(Some(orders))
+        Ok(Some(cloud_deletions))
     }
 
-    async fn delete_events_of_person(&self, events: Filter) -> Result<(), Refused> {
+    async fn delete_events_of_person(&self, filter: Filter) -> Result<(), Refused> {
         // A filter without a person would delete all events.
-        if events.person.is_some() {
+        if filter.person.is_some() {
             let store = self.certificates.router.event_store()?;
-            Box::pin(store.delete(events, false)).await?;
+            Box::pin(store.delete(filter, false)).await?;
         }
         Ok(())
     }
 
     /// Removes the entries that the cloud did not know yet when it ordered the deletion.
-    async fn remove_enrollments(&self, site: &str, order: &Deletion) -> Result<(), Refused> {
-        let (Some(person), Some(until)) = (&order.events.person, order.enrolled_until) else {
+    async fn remove_enrollments(&self, site: &str, deletion: &Deletion) -> Result<(), Refused> {
+        let (Some(person), Some(enrolled_until)) =
+            (&deletion.events.person, deletion.enrolled_until)
+        else {
             return Ok(());
         };
+
         let lists = self
             .certificates
             .router
             .lists()
             .ok_or(Refused::Unavailable)?;
-        let holding = lists.lists_with_entry(person.as_str()).await?;
-        for list in holding.iter().filter(|list| list.site == site) {
+        let matching_lists = lists.lists_with_entry(person.as_str()).await?;
+        for list in matching_lists.iter().filter(|list| list.site == site) {
             let changed_at = lists.changed_at(list, person.as_str()).await?;
-            if changed_at.is_some_and(|at| at <= until) {
+            if changed_at.is_some_and(|at| at <= enrolled_until) {
                 let removal = [(person.to_string(), None)];
                 // A removal cannot exceed a limit of the list.
                 drop(lists.change(list, removal.into()).await?);
@@ -230,8 +258,14 @@ impl SiteService {
     }
 
     /// Removes the confirmed orders, and returns the others.
-    async fn remove_deletions(&self, site: &str, done: &[u64]) -> Result<Vec<Deletion>, LinkError> {
-        let edit = |list: &mut Vec<Deletion>| list.retain(|order| !done.contains(&order.number));
+    async fn remove_deletions(
+        &self,
+        site: &str,
+        completed: &[u64],
+    ) -> Result<Vec<Deletion>, LinkError> {
+        let edit = |list: &mut Vec<Deletion>| {
+            list.retain(|deletion| !completed.contains(&deletion.number))
+        };
         self.edit_deletions(site, edit).await
     }
 
@@ -240,8 +274,10 @@ impl SiteService {
         site: &str,
         edit: impl Fn(&mut Vec<Deletion>),
     ) -> Result<Vec<Deletion>, LinkError> {
-        let (store, key) = (self.certificates.router.kv()?, key(site));
+        let store = self.certificates.router.kv()?;
+        let key = key(site);
         let mut stored = store.get(&key).await?;
+
         for _ in 0..ATTEMPTS {
             let before = parse_deletions(stored.as_deref())?;
             let mut list = before.clone();
@@ -254,8 +290,9 @@ impl SiteService {
                     "{PENDING_MAX} deletions are not confirmed over the link of the site `{site}`: restore the link, upgrade its other side, or unlink the site"
                 )));
             }
-            let text =
-                serde_json::to_string(&list).map_err(|why| LinkError::Conflict(why.to_string()))?;
+
+            let text = serde_json::to_string(&list)
+                .map_err(|error| LinkError::Conflict(error.to_string()))?;
             stored = store
                 .swap(&key, stored, text.clone(), KvStore::FOREVER)
                 .await?;

@@ -51,13 +51,14 @@ impl Dialer {
         &self.site
     }
 
-    pub(super) async fn call(&self, call: &SiteRequest) -> Result<CloudResponse, LinkError> {
-        let (body, mut failure) = (Bytes::from(wire::encode(call)?), String::new());
+    pub(super) async fn call(&self, request: &SiteRequest) -> Result<CloudResponse, LinkError> {
+        let body = Bytes::from(wire::encode(request)?);
+        let mut failure = String::new();
         let first = self.turn.load(Ordering::Relaxed) % self.urls.len().max(1);
         for url in self.urls.iter().cycle().skip(first).take(self.urls.len()) {
             match Box::pin(self.post(url, body.clone())).await {
-                Ok(reply) => return wire::decode(&reply),
-                Err(why) => failure = format!("{url}: {why}"),
+                Ok(response) => return wire::decode(&response),
+                Err(error) => failure = format!("{url}: {error}"),
             }
             self.turn.fetch_add(1, Ordering::Relaxed);
         }
@@ -65,27 +66,28 @@ impl Dialer {
     }
 
     async fn post(&self, url: &str, body: Bytes) -> Result<Bytes, String> {
-        let sent = body.len();
+        let sent_bytes = body.len();
         let request = Request::post(format!("{url}{}", exchange_path(&self.site)))
             .header(header::AUTHORIZATION, format!("Bearer {}", self.secret))
             .header(header::CONTENT_TYPE, "application/octet-stream")
             .header(JOBS_HEADER, "1")
             .body(Full::new(body));
-        let (status, reply) = self
+        let (status, response) = self
             .web
-            .fetch(request.map_err(|why| why.to_string())?, BOUNDS)
+            .fetch(request.map_err(|error| error.to_string())?, BOUNDS)
             .await?;
-        metrics::count_bytes(&self.site, sent, reply.len());
+        metrics::count_bytes(&self.site, sent_bytes, response.len());
         if status == StatusCode::OK {
-            return Ok(reply);
+            return Ok(response);
         }
-        let problem: serde_json::Value = serde_json::from_slice(&reply).unwrap_or_default();
-        let said = ["detail", "title"]
+
+        let problem: serde_json::Value = serde_json::from_slice(&response).unwrap_or_default();
+        let detail = ["detail", "title"]
             .into_iter()
-            .find_map(|member| problem.get(member)?.as_str());
-        Err(match said {
-            Some(said) if status != StatusCode::NOT_FOUND => {
-                format!("{said} ({})", status.as_u16())
+            .find_map(|field| problem.get(field)?.as_str());
+        Err(match detail {
+            Some(detail) if status != StatusCode::NOT_FOUND => {
+                format!("{detail} ({})", status.as_u16())
             },
             Some(_) | None => {
                 format!("{status}; is this the API of an Umbel of release 0.2 or later?")

@@ -65,6 +65,7 @@ impl Downloader {
                 ))
             });
         }
+
         let is_running = self
             .0
             .as_ref()

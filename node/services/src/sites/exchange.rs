@@ -51,7 +51,7 @@ const CATALOG_SYNC_INTERVAL: Duration = Duration::from_hours(6);
 
 /// Runs exchanges with the cloud until canceled.
 pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpoint) {
-    let mut this = ExchangeLoop {
+    let mut exchange_loop = ExchangeLoop {
         sites,
         party: LinkedSite {
             site,
@@ -69,28 +69,35 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
         job_ledger: JobLedger::default(),
         follow_up: BACKOFF.first,
     };
+
     let mut dialer = None;
     loop {
-        let requested = this.link().await.map_or(0, |(link, _)| link.requested);
+        let requested = exchange_loop
+            .link()
+            .await
+            .map_or(0, |(link, _)| link.requested);
         let outcome = match dialer
             .take()
-            .map_or_else(|| this.dialer(&cloud).map(Arc::new), Ok)
+            .map_or_else(|| exchange_loop.dialer(&cloud).map(Arc::new), Ok)
         {
-            Ok(open) => Box::pin(this.exchange(dialer.insert(open))).await,
-            Err(why) => Err(why),
+            Ok(ready_dialer) => Box::pin(exchange_loop.exchange(dialer.insert(ready_dialer))).await,
+            Err(error) => Err(error),
         };
-        this.record_outcome(outcome.err().map(|why| why.to_string()), requested)
+        exchange_loop
+            .record_outcome(outcome.err().map(|error| error.to_string()), requested)
             .await;
-        let waiting = Instant::now();
+
+        let waiting_since = Instant::now();
         tokio::select! {
-            () = Box::pin(this.wait_until_due()) => {},
-            () = Box::pin(this.wait_for_cloud_changes(dialer.as_deref())) => {},
+            () = Box::pin(exchange_loop.wait_until_due()) => {},
+            () = Box::pin(exchange_loop.wait_for_cloud_changes(dialer.as_deref())) => {},
         }
         // An earlier exchange has another cause, such as a device that has connected and will now answer.
-        this.follow_up = if this.commands.max(this.jobs) == CommandProgress::Waiting
-            && waiting.elapsed() >= this.follow_up
+        exchange_loop.follow_up = if exchange_loop.commands.max(exchange_loop.jobs)
+            == CommandProgress::Waiting
+            && waiting_since.elapsed() >= exchange_loop.follow_up
         {
-            this.follow_up.saturating_mul(2)
+            exchange_loop.follow_up.saturating_mul(2)
         } else {
             BACKOFF.first
         };
@@ -143,9 +150,9 @@ impl ExchangeLoop {
             .sites
             .signers
             .cipher()
-            .and_then(|sealer| sealer.decrypt(&encryption_context(site), &cloud.secret));
-        let why = "the secret of this site cannot be read, as after a restore from a backup without a passphrase: join with a new token";
-        let secret = secret.ok_or_else(|| LinkError::Conflict(why.to_owned()))?;
+            .and_then(|cipher| cipher.decrypt(&encryption_context(site), &cloud.secret));
+        let reason = "the secret of this site cannot be read, as after a restore from a backup without a passphrase: join with a new token";
+        let secret = secret.ok_or_else(|| LinkError::Conflict(reason.to_owned()))?;
         Dialer::new(site, &cloud.urls, cloud.ca.as_deref(), secret)
     }
 
@@ -163,12 +170,12 @@ impl ExchangeLoop {
     }
 
     async fn change(&self, change: impl Fn(&mut Link)) -> Result<(), LinkError> {
-        let rows = self.sites.site_store()?;
-        let changed = rows.change(&self.party.site, |link| {
-            let ours = link.iter_mut().filter(|link| link.role == self.role);
-            ours.for_each(&change);
+        let store = self.sites.site_store()?;
+        let update = store.change(&self.party.site, |link| {
+            let own_link = link.iter_mut().filter(|link| link.role == self.role);
+            own_link.for_each(&change);
         });
-        Ok(changed.await?)
+        Ok(update.await?)
     }
 
     async fn exchange(&mut self, dialer: &Arc<Dialer>) -> Result<(), LinkError> {
@@ -176,12 +183,14 @@ impl ExchangeLoop {
         self.began = self.sites.now();
         // First, so that deleted events are not sent.
         let has_deletions = Box::pin(self.sites.begin_deletions(dialer)).await?;
+
         // Before the changes, so that a long sync delays no command. A failure here must not stop the sync.
-        let first = Box::pin(self.sites.run_commands(dialer, self.commands)).await;
-        self.commands = *first.as_ref().unwrap_or(&CommandProgress::Unknown);
-        let synced = Box::pin(self.sync(dialer, has_deletions)).await;
+        let first_run = Box::pin(self.sites.run_commands(dialer, self.commands)).await;
+        self.commands = *first_run.as_ref().unwrap_or(&CommandProgress::Unknown);
+
+        let sync_result = Box::pin(self.sync(dialer, has_deletions)).await;
         // After the changes, so that the cloud knows each device's version. A stalled sync must not delay an abort.
-        if synced.is_ok() || self.commands != CommandProgress::Unknown {
+        if sync_result.is_ok() || self.commands != CommandProgress::Unknown {
             self.jobs = Box::pin(self.sites.run_jobs(
                 dialer,
                 &mut self.downloader,
@@ -189,49 +198,59 @@ impl ExchangeLoop {
             ))
             .await?;
         }
-        synced?;
+        sync_result?;
+
         // Devices may have answered meanwhile.
-        if first.is_err() || self.commands == CommandProgress::Moving {
-            let second = Box::pin(self.sites.run_commands(dialer, self.commands)).await?;
-            if first.is_err() || !second.are_open() {
-                self.commands = second;
+        if first_run.is_err() || self.commands == CommandProgress::Moving {
+            let second_run = Box::pin(self.sites.run_commands(dialer, self.commands)).await?;
+            if first_run.is_err() || !second_run.are_open() {
+                self.commands = second_run;
             }
         }
         Ok(())
     }
 
     async fn sync(&mut self, dialer: &Dialer, mut has_deletions: bool) -> Result<(), LinkError> {
-        let (mut in_step, mut stuck) = (0, 0);
+        let mut caught_up_rounds = 0;
+        let mut stalled_rounds = 0;
         loop {
-            let is_last = in_step + 1 >= CAUGHT_UP_ROUNDS;
+            let is_last = caught_up_rounds + 1 >= CAUGHT_UP_ROUNDS;
             let round = Box::pin(self.round(dialer, is_last)).await?;
-            stuck = if round.has_moved { 0 } else { stuck + 1 };
+            stalled_rounds = if round.has_moved {
+                0
+            } else {
+                stalled_rounds + 1
+            };
             if round.has_more {
-                in_step = 0;
+                caught_up_rounds = 0;
             } else if is_last || !round.has_carried {
                 if !std::mem::take(&mut has_deletions) {
                     return Ok(());
                 }
                 // Further rounds send the enrollments that this removes.
                 Box::pin(self.sites.finish_deletions(dialer)).await?;
-                (in_step, stuck) = (0, 0);
+                caught_up_rounds = 0;
+                stalled_rounds = 0;
             } else {
-                in_step += 1;
+                caught_up_rounds += 1;
             }
-            if stuck >= STALLED_ROUNDS_MAX {
-                let why = "some changes cannot be applied now: check whether either end lacks an owner or disk space, or has devices in quarantine";
-                return Err(LinkError::Conflict(why.to_owned()));
+
+            if stalled_rounds >= STALLED_ROUNDS_MAX {
+                let reason = "some changes cannot be applied now: check whether either end lacks an owner or disk space, or has devices in quarantine";
+                return Err(LinkError::Conflict(reason.to_owned()));
             }
-            sleep(POLL_INTERVAL * stuck).await;
+            sleep(POLL_INTERVAL * stalled_rounds).await;
         }
     }
 
     /// Runs one round of an exchange. The last round requests no changes, so that none are left
     /// unacknowledged.
     async fn round(&mut self, dialer: &Dialer, is_last: bool) -> Result<RoundOutcome, LinkError> {
-        let (sites, rows) = (Arc::clone(&self.sites), self.sites.site_store()?);
+        let sites = Arc::clone(&self.sites);
+        let store = self.sites.site_store()?;
         let (link, restores) = self.link().await?;
         self.queue_full_sync(&link).await?;
+
         // Read events first, so that each event's device record is in this batch or an earlier one.
         let unsent = sites.unsent_events(&link.events, self.bytes / 2).await?;
         let bytes = self
@@ -239,11 +258,12 @@ impl ExchangeLoop {
             .saturating_sub(u32::try_from(unsent.bytes).unwrap_or(u32::MAX));
         let outgoing = sites.collect_outgoing(&self.party, bytes).await?;
         let (tickets, changes): (Vec<_>, Vec<_>) = outgoing.changes.into_iter().unzip();
-        let is_heavy = changes
+
+        let is_oversized = changes
             .iter()
             .any(|change| change.weight() > bytes as usize);
         let has_events = unsent.count > 0;
-        let mut unsent = if outgoing.waiting > 0 || is_heavy {
+        let mut unsent = if outgoing.waiting > 0 || is_oversized {
             UnsentEvents::default()
         } else {
             unsent
@@ -257,6 +277,7 @@ impl ExchangeLoop {
             // An oversized change leaves no room for receipts. The cloud resends their changes.
             self.receipts.clear();
         }
+
         let batch = SyncRequest {
             greeting: BatchHeader {
                 number: link.number,
@@ -271,46 +292,51 @@ impl ExchangeLoop {
             events: std::mem::take(&mut unsent.events),
             wanted: if is_last { 0 } else { self.bytes },
         };
-        let CloudResponse::Synced(mut answer) =
+        let CloudResponse::Synced(mut response) =
             dialer.call(&SiteRequest::Sync(Box::new(batch))).await?
         else {
             return Err(unexpected_response());
         };
-        let events = Some(unsent).filter(|unsent| unsent.count > 0 && answer.has_events);
-        let received = Box::pin(self.apply_response(dialer, &mut answer, events.as_ref())).await?;
-        let (offered, sent) = (
-            tickets.len(),
-            count_settled(answer.verdicts.iter().copied()),
-        );
-        rows.record_receipts(
-            &self.party,
-            tickets.into_iter().zip(answer.verdicts).collect(),
-        )
-        .await?;
-        let is_new = answer.is_preparing || answer.generation != link.generation;
-        let is_left = sent < offered || received < self.receipts.len() || !answer.has_events;
+
+        let events = Some(unsent).filter(|unsent| unsent.count > 0 && response.has_events);
+        let received =
+            Box::pin(self.apply_response(dialer, &mut response, events.as_ref())).await?;
+        let offered = tickets.len();
+        let sent = count_settled(response.verdicts.iter().copied());
+        store
+            .record_receipts(
+                &self.party,
+                tickets.into_iter().zip(response.verdicts).collect(),
+            )
+            .await?;
+
+        let is_new = response.is_preparing || response.generation != link.generation;
+        let has_unsettled =
+            sent < offered || received < self.receipts.len() || !response.has_events;
         Ok(RoundOutcome {
             has_carried: offered + self.receipts.len() > 0,
             has_moved: sent + received > 0 || events.is_some() || outgoing.has_reviewed || is_new,
             has_more: is_new
-                || is_left
+                || has_unsettled
                 || has_more_events
                 || outgoing.waiting > 0
-                || (!is_last && answer.waiting > 0),
+                || (!is_last && response.waiting > 0),
         })
     }
 
     /// Queues a full sync, once per generation.
     async fn queue_full_sync(&self, link: &Link) -> Result<(), LinkError> {
-        let (rows, generation) = (self.sites.site_store()?, link.generation);
+        let store = self.sites.site_store()?;
+        let generation = link.generation;
         if link.filled == generation {
             return Ok(());
         }
+
         // This site may have lost data, and would then give out list versions a second time.
         if let Some(lists) = self.sites.certificates.router.lists() {
             Box::pin(lists.renew_issuer()).await?;
         }
-        while !rows.run_scan(&self.party, &Task::Fill(generation)).await? {
+        while !store.run_scan(&self.party, &Task::Fill(generation)).await? {
             sleep(POLL_INTERVAL).await;
         }
         self.change(|link| link.filled = generation).await
@@ -320,48 +346,57 @@ impl ExchangeLoop {
     async fn apply_response(
         &mut self,
         dialer: &Dialer,
-        answer: &mut SyncResponse,
+        response: &mut SyncResponse,
         events: Option<&UnsentEvents>,
     ) -> Result<usize, LinkError> {
-        let (sites, now) = (Arc::clone(&self.sites), self.sites.now());
+        let sites = Arc::clone(&self.sites);
+        let now = self.sites.now();
         // Sync the catalog first, because it defines the groups and types of these devices.
-        let mut trouble = self.mirror(dialer, answer.edition).await?;
-        if let Err(why) = Box::pin(sites.ensure_site_ca(dialer, answer.authority)).await {
-            trouble = Some(format!(
-                "the cloud has not signed the CA of the site: {why}"
+        let mut last_error = self.mirror(dialer, response.edition).await?;
+        if let Err(error) = Box::pin(sites.ensure_site_ca(dialer, response.authority)).await {
+            last_error = Some(format!(
+                "the cloud has not signed the CA of the site: {error}"
             ));
         }
-        let changes = std::mem::take(&mut answer.changes);
-        let is_early = changes.iter().any(|(_, change)| is_deletion(change));
-        let is_early = is_early && Box::pin(self.has_old_events(events)).await?;
-        let (held, due): (Vec<_>, Vec<_>) = changes
+
+        let changes = std::mem::take(&mut response.changes);
+        let defers_deletions = changes.iter().any(|(_, change)| is_deletion(change));
+        let defers_deletions = defers_deletions && Box::pin(self.has_old_events(events)).await?;
+        let (deferred, due): (Vec<_>, Vec<_>) = changes
             .into_iter()
-            .partition(|(_, change)| is_early && is_deletion(change));
+            .partition(|(_, change)| defers_deletions && is_deletion(change));
+
         let (tickets, changes): (Vec<_>, Vec<_>) = due.into_iter().unzip();
         let verdicts = sites.apply_incoming(&self.party, changes).await;
         let received = count_settled(verdicts.iter().copied());
         self.receipts = tickets.into_iter().zip(verdicts).collect();
-        self.receipts
-            .extend(held.into_iter().map(|(ticket, _)| (ticket, Verdict::Later)));
-        let sent = count_settled(answer.verdicts.iter().copied())
+        self.receipts.extend(
+            deferred
+                .into_iter()
+                .map(|(ticket, _)| (ticket, Verdict::Later)),
+        );
+
+        let sent = count_settled(response.verdicts.iter().copied())
             + events.map_or(0, |events| events.count);
         self.change(|link| {
-            if link.generation != answer.generation {
+            if link.generation != response.generation {
                 link.events.clear();
             } else if let Some(events) = events {
                 link.events.clone_from(&events.cursors);
             }
-            (link.number, link.generation) = (answer.number, answer.generation);
+            link.number = response.number;
+            link.generation = response.generation;
             (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
-            link.record_peer_status(answer.waiting, answer.now, now);
-            if let Some(message) = trouble.clone() {
+            link.record_peer_status(response.waiting, response.now, now);
+            if let Some(message) = last_error.clone() {
                 link.last_error = Some(LastError { at: now, message });
             }
         })
         .await?;
+
         metrics::count_changes(&self.party.site, sent, received);
         self.bytes = BATCH_BYTES.min(self.bytes + self.bytes / 4);
-        if answer.is_preparing && self.receipts.is_empty() {
+        if response.is_preparing && self.receipts.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
         Ok(received)
@@ -371,9 +406,9 @@ impl ExchangeLoop {
     ///
     /// Deleting a device deletes its events, so deletions wait for them. They do not wait for newer
     /// events, which a busy site always has.
-    async fn has_old_events(&self, taken: Option<&UnsentEvents>) -> Result<bool, LinkError> {
+    async fn has_old_events(&self, sent_events: Option<&UnsentEvents>) -> Result<bool, LinkError> {
         let (link, _) = self.link().await?;
-        let cursors = taken.map_or(&link.events, |taken| &taken.cursors);
+        let cursors = sent_events.map_or(&link.events, |sent_events| &sent_events.cursors);
         let oldest = self.sites.oldest_event(cursors).await?;
         Ok(oldest.is_some_and(|at| at <= self.began))
     }
@@ -381,21 +416,22 @@ impl ExchangeLoop {
     /// Syncs the catalog from the cloud if either has changed. Returns the reason if a resource
     /// could not be synced.
     async fn mirror(&mut self, dialer: &Dialer, edition: u64) -> Result<Option<String>, LinkError> {
-        let is_fresh = |(theirs, ours, at): (u64, u64, Instant)| {
-            (theirs, ours) == (edition, self.sites.edition())
+        let is_fresh = |(cloud_edition, local_edition, at): (u64, u64, Instant)| {
+            (cloud_edition, local_edition) == (edition, self.sites.edition())
                 && at.elapsed() < CATALOG_SYNC_INTERVAL
         };
         if self.mirrored.is_some_and(is_fresh) {
             return Ok(None);
         }
+
         // The sync's own writes trigger one more pass, which catches concurrent changes.
-        let ours = self.sites.edition();
-        let (theirs, trouble) = Box::pin(self.sites.mirror(dialer, &self.party)).await?;
-        self.mirrored = Some((theirs, ours, Instant::now()));
-        if let Some(why) = &trouble {
-            tracing::warn!("{why}");
+        let local_edition = self.sites.edition();
+        let (cloud_edition, warning) = Box::pin(self.sites.mirror(dialer, &self.party)).await?;
+        self.mirrored = Some((cloud_edition, local_edition, Instant::now()));
+        if let Some(message) = &warning {
+            tracing::warn!("{message}");
         }
-        Ok(trouble)
+        Ok(warning)
     }
 
     /// Records the outcome of an exchange.
@@ -408,6 +444,7 @@ impl ExchangeLoop {
             (None, 1..) => tracing::info!("this site is in sync with the cloud again"),
             (Some(_), 1..) | (None, 0) => {},
         }
+
         metrics::count_exchange(failure.is_none());
         if failure.is_some() {
             self.failures = self.failures.saturating_add(1);
@@ -415,6 +452,7 @@ impl ExchangeLoop {
         } else {
             self.failures = 0;
         }
+
         let now = self.sites.now();
         if let Err(error) = self
             .change(|link| link.record_exchange(failure.as_deref(), requested, now))
@@ -426,23 +464,25 @@ impl ExchangeLoop {
 
     /// Waits until the next exchange is due or is triggered locally.
     async fn wait_until_due(&self) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
             let Ok((link, _)) = self.link().await else {
                 continue;
             };
+
             let backoff = self
                 .failures
                 .checked_sub(1)
-                .map(|more| BACKOFF.delay(more, 0));
+                .map(|retries| BACKOFF.delay(retries, 0));
             let pause = link.pace.interval().min(backoff.unwrap_or(Duration::MAX));
             let has_file = self.jobs.are_open() && self.downloader.has_result();
-            if began.elapsed() >= pause || link.requested > link.served || has_file {
+            if started_at.elapsed() >= pause || link.requested > link.served || has_file {
                 return;
             }
+
             let may_have_results =
-                self.commands.max(self.jobs).are_open() && began.elapsed() >= self.follow_up;
+                self.commands.max(self.jobs).are_open() && started_at.elapsed() >= self.follow_up;
             let is_live = link.pace.is_live && backoff.is_none();
             if is_live && (may_have_results || self.has_unsent_changes(&link).await == Ok(true)) {
                 return;
@@ -467,12 +507,12 @@ impl ExchangeLoop {
             // Delay the long poll. A busy site would cancel it immediately and need a new TLS
             // handshake for each exchange.
             sleep(POLL_INTERVAL * 2).await;
-            let call = if self.commands == CommandProgress::Unknown {
+            let request = if self.commands == CommandProgress::Unknown {
                 SiteRequest::Wait(edition)
             } else {
                 SiteRequest::WaitWithCommands(edition)
             };
-            if dialer.call(&call).await.is_err() {
+            if dialer.call(&request).await.is_err() {
                 sleep(BACKOFF.first).await;
             }
             return;

@@ -50,6 +50,7 @@ impl SiteService {
         if !self.supports_jobs() {
             return Ok(JobPage::default());
         }
+
         let listing = SiteListing {
             site: site.to_owned(),
             is_only_unconfirmed,
@@ -78,6 +79,7 @@ impl SiteService {
         if devices.is_empty() || !self.supports_jobs() {
             return Ok(page);
         }
+
         let executions = self.certificates.router.executions()?;
         let fetch = |device| executions.request(device, Request::FetchJobsForSite(site.to_owned()));
         let replies = try_join_all(devices.iter().take(DEVICES_MAX).map(fetch)).await?;

@@ -60,6 +60,7 @@ impl SiteService {
             .clone()
             .or_else(|| self.default_origin());
         let spec = localize_mirror(&source.spec, origin.as_deref()).map_err(Obstacle::Permanent)?;
+
         for (name, spec) in &source.artifacts {
             self.mirror_artifact(name, spec, dialer, downloader).await?;
         }
@@ -216,7 +217,7 @@ fn cloud_change(kind: Kind, name: &Name, verb: Verb) -> Change {
 }
 
 /// Devices verify the certificate, so the host must be one of its names.
-fn choose_origin(names: &[String], bound: SocketAddr) -> Option<String> {
+fn choose_origin(names: &[String], listen_address: SocketAddr) -> Option<String> {
     let host = names
         .iter()
         .filter(|name| !name.contains('*'))
@@ -224,11 +225,14 @@ fn choose_origin(names: &[String], bound: SocketAddr) -> Option<String> {
             let address = name.parse::<IpAddr>().ok();
             let is_loopback =
                 *name == "localhost" || address.is_some_and(|address| address.is_loopback());
-            (address != Some(bound.ip()), is_loopback)
+            (address != Some(listen_address.ip()), is_loopback)
         })?;
     Some(match host.parse() {
-        Ok(address) => format!("https://{}", SocketAddr::new(address, bound.port())),
-        Err(_) => format!("https://{host}:{}", bound.port()),
+        Ok(address) => format!(
+            "https://{}",
+            SocketAddr::new(address, listen_address.port())
+        ),
+        Err(_) => format!("https://{host}:{}", listen_address.port()),
     })
 }
 

@@ -34,10 +34,10 @@ impl SiteService {
         &self,
         dialer: &Arc<Dialer>,
         downloader: &mut Downloader,
-        saved: &mut JobLedger,
+        saved_ledger: &mut JobLedger,
     ) -> Result<CommandProgress, LinkError> {
         // A failure leaves an empty ledger.
-        let mut ledger = std::mem::take(saved);
+        let mut ledger = std::mem::take(saved_ledger);
         // The jobs of a deleted rollout must not wait for the next full pass.
         if !ledger.listed.is_empty() {
             let obsolete = request_obsolete(dialer, self.mirrors()).await?;
@@ -95,7 +95,7 @@ impl SiteService {
         }
         // A download for jobs that have already started continues only in full passes.
         if obstacles.values().all(Option::is_none) {
-            *saved = ledger;
+            *saved_ledger = ledger;
         }
         Ok(progress)
     }
@@ -128,8 +128,9 @@ impl SiteService {
         else {
             return Ok(Vec::new());
         };
+
         let executions = self.certificates.router.executions()?;
-        let open = Listing {
+        let listing = Listing {
             of: ExecutionScope::Rollout(rollout.id()),
             statuses: vec![Status::Queued, Status::InProgress],
             command: None,
@@ -137,7 +138,7 @@ impl SiteService {
             after: None,
             limit: usize::MAX,
         };
-        Ok(list_all(&executions, open).await?)
+        Ok(list_all(&executions, listing).await?)
     }
 
     /// `obstacles` has an entry for each mirror that this exchange has prepared.
@@ -150,8 +151,8 @@ impl SiteService {
     ) -> Result<Vec<SiteReport>, LinkError> {
         for source in &page.sources {
             if self.supports_jobs() && !obstacles.contains_key(&source.mirror) {
-                let prepared = Box::pin(self.prepare_mirror(source, dialer, downloader)).await;
-                obstacles.insert(source.mirror.clone(), prepared.err());
+                let result = Box::pin(self.prepare_mirror(source, dialer, downloader)).await;
+                obstacles.insert(source.mirror.clone(), result.err());
             }
         }
 

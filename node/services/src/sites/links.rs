@@ -33,8 +33,8 @@ pub(super) fn encryption_context(site: &str) -> String {
     format!("site-link/{site}/secret")
 }
 
-fn conflict<T>(why: impl Into<String>) -> Result<T, LinkError> {
-    Err(LinkError::Conflict(why.into()))
+fn conflict<T>(reason: impl Into<String>) -> Result<T, LinkError> {
+    Err(LinkError::Conflict(reason.into()))
 }
 
 impl SiteService {
@@ -42,35 +42,35 @@ impl SiteService {
     pub(super) async fn with_backlogs(
         &self,
         links: BTreeMap<String, Link>,
-        most: u32,
+        limit: u32,
     ) -> Result<Vec<LinkStatus>, LinkError> {
-        let mut all = Vec::new();
+        let mut statuses = Vec::new();
         for (site, link) in links.into_iter().filter(|(_, link)| link.left_at.is_none()) {
-            let mut backlog = self.site_store()?.backlog(&site, most).await?;
+            let mut backlog = self.site_store()?.backlog(&site, limit).await?;
             let oldest = match link.side() {
                 SyncSide::Site => self.oldest_event(&link.events).await?,
                 SyncSide::Cloud => None,
             };
             backlog += Backlog { count: 0, oldest };
-            all.push(LinkStatus {
+            statuses.push(LinkStatus {
                 site,
                 link,
                 backlog,
                 has_events: oldest.is_some(),
             });
         }
-        Ok(all)
+        Ok(statuses)
     }
 
     /// Checks that this cluster can take the role `end`. It cannot be both cloud and site, or two
     /// different sites.
-    async fn check_can_link(&self, site: &str, end: SyncSide) -> Result<(), LinkError> {
+    async fn check_can_link(&self, site: &str, side: SyncSide) -> Result<(), LinkError> {
         for (other, link) in self.site_store()?.links(None).await?.0 {
-            if link.side() == SyncSide::Site && (end == SyncSide::Cloud || other != site) {
+            if link.side() == SyncSide::Site && (side == SyncSide::Cloud || other != site) {
                 return conflict(format!(
                     "this cluster is the site `{other}` of a cloud: `umbel ctl site-link delete {other}` ends that"
                 ));
-            } else if link.side() != end {
+            } else if link.side() != side {
                 return conflict(format!(
                     "this cluster is the cloud of the site `{other}`, and cannot be a site itself"
                 ));
@@ -91,104 +91,116 @@ impl SiteService {
                 "sites connect to the API with TLS, which this node does not offer: give it an `[api]` section",
             );
         };
-        let chain = load_certificates(file).map_err(|why| LinkError::Conflict(why.to_string()))?;
+
+        let chain =
+            load_certificates(file).map_err(|error| LinkError::Conflict(error.to_string()))?;
         let roots = chain
             .iter()
             .skip(1)
-            .filter(|one| has_signed(one, one))
+            .filter(|certificate| has_signed(certificate, certificate))
             .cloned();
-        let mut known = self.certificates.known_cas().into_iter().chain(roots);
-        let signer = known.find(|authority| chain.iter().any(|one| has_signed(authority, one)));
+        let mut candidates = self.certificates.known_cas().into_iter().chain(roots);
+        let signer =
+            candidates.find(|ca| chain.iter().any(|certificate| has_signed(ca, certificate)));
         Ok(signer.as_ref().map(pem))
     }
 
     async fn make_token(
         &self,
         site: &str,
-        invite: SiteTokenRequest,
+        request: SiteTokenRequest,
     ) -> Result<(Secret, Timestamp), LinkError> {
-        let (name, urls) = (site_name(site)?, token::validate_urls(&invite.urls)?);
-        let ca = self.pinned_ca()?.filter(|_| invite.pins);
+        let name = site_name(site)?;
+        let urls = token::validate_urls(&request.urls)?;
+        let ca = self.pinned_ca()?.filter(|_| request.pins);
         self.check_can_link(site, SyncSide::Cloud).await?;
+
         let change = Change {
             kind: Kind::Site,
             name,
             verb: Verb::Create("{}".to_owned()),
             conditions: Conditions::default(),
-            by: invite.by,
+            by: request.by,
         };
         match self.certificates.catalog.change(change).await {
             Ok(_) | Err(CatalogError::Rejected(ChangeError::Exists(..))) => {},
-            Err(why) => return Err(refused(why).into()),
+            Err(error) => return Err(refused(error).into()),
         }
-        let (rows, now, secret) = (self.site_store()?, self.now(), new_secret());
-        let new = Invitation {
+
+        let store = self.site_store()?;
+        let now = self.now();
+        let secret = new_secret();
+        let new_invitation = Invitation {
             digest: digest(&secret),
-            expires_at: now + invite.ttl,
+            expires_at: now + request.ttl,
         };
-        rows.change(site, |link| {
-            let role = Role::Cloud {
-                invitation: None,
-                credential: None,
-            };
-            if let Role::Cloud { invitation, .. } =
-                &mut link.get_or_insert_with(|| Link::new(role, now)).role
-            {
-                *invitation = Some(new.clone());
-            }
-        })
-        .await?;
+        store
+            .change(site, |link| {
+                let role = Role::Cloud {
+                    invitation: None,
+                    credential: None,
+                };
+                if let Role::Cloud { invitation, .. } =
+                    &mut link.get_or_insert_with(|| Link::new(role, now)).role
+                {
+                    *invitation = Some(new_invitation.clone());
+                }
+            })
+            .await?;
+
         let token = Token {
             site: site.to_owned(),
             urls,
             ca,
             secret,
         };
-        Ok((token.text(), new.expires_at))
+        Ok((token.text(), new_invitation.expires_at))
     }
 
     async fn join_cloud(
         &self,
         token: Secret,
         urls: Vec<String>,
-        pace: SyncSchedule,
+        schedule: SyncSchedule,
     ) -> Result<String, LinkError> {
         let Token {
             site,
-            urls: named,
+            urls: token_urls,
             ca,
-            secret: once,
+            secret: join_secret,
         } = Token::parse(token.reveal())?;
-        let urls = token::validate_urls(if urls.is_empty() { &named } else { &urls })?;
+        let urls = token::validate_urls(if urls.is_empty() { &token_urls } else { &urls })?;
         self.check_can_link(&site, SyncSide::Site).await?;
-        let (key, secret) = (
-            self.certificates
-                .catalog
-                .encryption_key()
-                .await
-                .map_err(refused)?,
-            new_secret(),
-        );
-        let Some(sealed) = SecretCipher::new(&key)
-            .and_then(|sealer| sealer.encrypt(&encryption_context(&site), &secret))
+
+        let key = self
+            .certificates
+            .catalog
+            .encryption_key()
+            .await
+            .map_err(refused)?;
+        let secret = new_secret();
+        let Some(encrypted) = SecretCipher::new(&key)
+            .and_then(|cipher| cipher.encrypt(&encryption_context(&site), &secret))
         else {
             return conflict("the sealing key cannot be used");
         };
-        let dialer = Dialer::new(&site, &urls, ca.as_deref(), once)?;
+
+        let dialer = Dialer::new(&site, &urls, ca.as_deref(), join_secret)?;
         let CloudResponse::Joined(generation) =
             dialer.call(&SiteRequest::Join(digest(&secret))).await?
         else {
             return Err(unexpected_response());
         };
+
         let link = Link {
-            pace,
+            pace: schedule,
             generation,
             requested: 1,
             ..Link::new(
                 Role::Site(CloudEndpoint {
                     urls,
                     ca,
-                    secret: sealed,
+                    secret: encrypted,
                 }),
                 self.now(),
             )
@@ -197,6 +209,7 @@ impl SiteService {
             .change(&site, |stored| *stored = Some(link.clone()))
             .await?;
         tracing::info!(site, "this cluster has joined a cloud");
+
         self.wait_for_link(&site, |link| link.is_none_or(|link| link.served > 0))
             .await?;
         Ok(site)
@@ -205,31 +218,32 @@ impl SiteService {
     async fn request_exchange(
         &self,
         site: &str,
-        pace: Option<SyncSchedule>,
+        schedule: Option<SyncSchedule>,
     ) -> Result<bool, LinkError> {
-        let rows = self.site_store()?;
-        let asked = rows.change(site, |link| {
+        let store = self.site_store()?;
+        let update = store.change(site, |link| {
             let link = link.as_mut().filter(|link| link.left_at.is_none());
             let link = link.ok_or_else(|| LinkError::NotLinked(site.to_owned()))?;
             if link.side() == SyncSide::Cloud {
                 return conflict("the cloud cannot connect to a site: do this at the site");
             }
-            (link.requested, link.pace) = (link.requested + 1, pace.unwrap_or(link.pace));
+            (link.requested, link.pace) = (link.requested + 1, schedule.unwrap_or(link.pace));
             Ok(link.requested)
         });
-        let number = asked.await??;
+        let number = update.await??;
         self.wait_for_link(site, |link| link.is_none_or(|link| link.served >= number))
             .await
     }
 
     async fn end_link(&self, site: &str) -> Result<(), LinkError> {
-        let (rows, now) = (self.site_store()?, self.now());
-        let ended = rows.change(site, |link| {
+        let store = self.site_store()?;
+        let now = self.now();
+        let update = store.change(site, |link| {
             let link = link.as_mut()?;
             link.left_at.get_or_insert(now);
             Some(link.side())
         });
-        if ended
+        if update
             .await?
             .ok_or_else(|| LinkError::NotLinked(site.to_owned()))?
             == SyncSide::Cloud
@@ -245,11 +259,12 @@ impl SiteService {
     async fn wait_for_link(
         &self,
         site: &str,
-        is_so: impl Fn(Option<&Link>) -> bool,
+        condition: impl Fn(Option<&Link>) -> bool,
     ) -> Result<bool, LinkError> {
-        let (rows, until) = (self.site_store()?, Instant::now() + WAIT_TIMEOUT);
-        while !is_so(rows.link(site).await?.as_ref()) {
-            if Instant::now() >= until {
+        let store = self.site_store()?;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while !condition(store.link(site).await?.as_ref()) {
+            if Instant::now() >= deadline {
                 return Ok(false);
             }
             sleep(POLL_INTERVAL).await;
@@ -285,9 +300,9 @@ impl SiteService {
     pub fn invite<'a>(
         &'a self,
         site: &'a str,
-        invite: SiteTokenRequest,
+        request: SiteTokenRequest,
     ) -> BoxFuture<'a, Result<(Secret, Timestamp), LinkError>> {
-        Box::pin(self.make_token(site, invite))
+        Box::pin(self.make_token(site, request))
     }
 
     /// In the cloud: authenticates a site by its secret and handles its request.
@@ -295,10 +310,10 @@ impl SiteService {
         &'a self,
         site: &'a str,
         secret: &'a str,
-        call: &'a [u8],
+        body: &'a [u8],
         fetches_jobs: bool,
     ) -> BoxFuture<'a, Result<Vec<u8>, LinkError>> {
-        Box::pin(self.serve(site, secret, call, fetches_jobs))
+        Box::pin(self.serve(site, secret, body, fetches_jobs))
     }
 
     /// Joins a cloud and returns the site name. Non-empty `urls` override those in the token.
@@ -306,9 +321,9 @@ impl SiteService {
         &self,
         token: Secret,
         urls: Vec<String>,
-        pace: SyncSchedule,
+        schedule: SyncSchedule,
     ) -> BoxFuture<'_, Result<String, LinkError>> {
-        Box::pin(self.join_cloud(token, urls, pace))
+        Box::pin(self.join_cloud(token, urls, schedule))
     }
 
     /// At the site: starts an exchange, optionally with a new schedule. Returns `true` if it
@@ -316,9 +331,9 @@ impl SiteService {
     pub fn sync<'a>(
         &'a self,
         site: &'a str,
-        pace: Option<SyncSchedule>,
+        schedule: Option<SyncSchedule>,
     ) -> BoxFuture<'a, Result<bool, LinkError>> {
-        Box::pin(self.request_exchange(site, pace))
+        Box::pin(self.request_exchange(site, schedule))
     }
 
     /// Removes a link on this side.

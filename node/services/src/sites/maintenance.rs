@@ -30,7 +30,8 @@ impl SiteService {
         if let Some(address) = api_address {
             self.api_address.get_or_init(|| address);
         }
-        let upkeep = LinkMaintenance {
+
+        let maintenance = LinkMaintenance {
             sites: self,
             exchanges: None,
             measured: BTreeSet::new(),
@@ -38,9 +39,9 @@ impl SiteService {
             measure_at: Instant::now(),
         };
         let task = tasks::Task::new("site_maintenance").every(POLL_INTERVAL);
-        task.spawn(upkeep, |upkeep| {
+        task.spawn(maintenance, |maintenance| {
             Box::pin(async move {
-                Box::pin(upkeep.run_once())
+                Box::pin(maintenance.run_once())
                     .await
                     .map_err(TaskError::transient)?;
                 Ok(Next::Scheduled)
@@ -49,52 +50,58 @@ impl SiteService {
     }
 
     /// Removes the remaining data of an ended link, and then the link.
-    async fn clean_up_link(&self, party: &LinkedSite) -> Result<(), LinkError> {
-        let rows = self.site_store()?;
-        if party.end == SyncSide::Cloud {
-            self.distrust(&party.site).await?;
+    async fn clean_up_link(&self, linked_site: &LinkedSite) -> Result<(), LinkError> {
+        let store = self.site_store()?;
+        if linked_site.end == SyncSide::Cloud {
+            self.distrust(&linked_site.site).await?;
         }
-        self.forget_deletions(&party.site).await?;
-        if rows.run_scan(party, &Task::Forget).await? {
-            rows.change(&party.site, |link| {
-                drop(link.take_if(|link| link.left_at.is_some()));
-            })
-            .await?;
-            tracing::info!(site = party.site, "site link removed");
+        self.forget_deletions(&linked_site.site).await?;
+        if store.run_scan(linked_site, &Task::Forget).await? {
+            store
+                .change(&linked_site.site, |link| {
+                    drop(link.take_if(|link| link.left_at.is_some()));
+                })
+                .await?;
+            tracing::info!(site = linked_site.site, "site link removed");
         }
         Ok(())
     }
 
     /// In the cloud: queues a full sync for a new generation, and marks the devices of a silent
     /// site as stale.
-    async fn maintain_link(&self, party: &LinkedSite, link: &Link) -> Result<(), LinkError> {
-        let (rows, site, generation) = (self.site_store()?, party.site.as_str(), link.generation);
+    async fn maintain_link(&self, linked_site: &LinkedSite, link: &Link) -> Result<(), LinkError> {
+        let store = self.site_store()?;
+        let site = linked_site.site.as_str();
+        let generation = link.generation;
         if link.filled != generation {
-            if rows.run_scan(party, &Task::Fill(generation)).await? {
+            if store.run_scan(linked_site, &Task::Fill(generation)).await? {
                 Box::pin(self.certificates.sync_unassigned_revocations(site)).await?;
-                rows.change(site, |link| {
-                    if let Some(link) = link {
-                        link.filled = generation;
-                    }
-                })
-                .await?;
+                store
+                    .change(site, |link| {
+                        if let Some(link) = link {
+                            link.filled = generation;
+                        }
+                    })
+                    .await?;
             }
             return Ok(());
         }
+
         let is_silent = link.is_silent(self.now());
         if link.shown_silent == Some(is_silent) {
             return Ok(());
         }
-        let shown = |shown| {
+
+        let silent_flag = |silent_flag| {
             move |link: &mut Option<Link>| {
                 if let Some(link) = link {
-                    link.shown_silent = shown;
+                    link.shown_silent = silent_flag;
                 }
             }
         };
-        rows.change(site, shown(None)).await?;
-        if rows.run_scan(party, &Task::Show(is_silent)).await? {
-            rows.change(site, shown(Some(is_silent))).await?;
+        store.change(site, silent_flag(None)).await?;
+        if store.run_scan(linked_site, &Task::Show(is_silent)).await? {
+            store.change(site, silent_flag(Some(is_silent))).await?;
             log_reachability(site, is_silent);
         }
         Ok(())
@@ -126,39 +133,41 @@ struct LinkMaintenance {
 impl LinkMaintenance {
     async fn run_once(&mut self) -> Result<(), LinkError> {
         let mut links = match self.sites.site_store() {
-            Ok(rows) if rows.is_driver() => rows.links(None).await?.0,
+            Ok(store) if store.is_driver() => store.links(None).await?.0,
             Ok(_) | Err(_) => BTreeMap::new(),
         };
         self.reconcile_exchange_task(&links);
+
         for (site, link) in &links {
-            let party = LinkedSite {
+            let linked_site = LinkedSite {
                 site: site.clone(),
                 end: link.side(),
             };
-            let done = if link.left_at.is_some() {
-                Box::pin(self.sites.clean_up_link(&party)).await
-            } else if link.is_joined() && party.end == SyncSide::Cloud {
-                Box::pin(self.sites.maintain_link(&party, link)).await
+            let result = if link.left_at.is_some() {
+                Box::pin(self.sites.clean_up_link(&linked_site)).await
+            } else if link.is_joined() && linked_site.end == SyncSide::Cloud {
+                Box::pin(self.sites.maintain_link(&linked_site, link)).await
             } else {
                 Ok(())
             };
-            if let Err(error) = done {
+            if let Err(error) = result {
                 tracing::debug!(site, %error, "the link of a site is looked after later");
             }
         }
+
         links.retain(|_, link| link.is_joined());
         self.check_clocks(&links);
         self.update_metrics(&links).await
     }
 
     fn check_clocks(&mut self, links: &BTreeMap<String, Link>) {
-        let told = std::mem::take(&mut self.wrong_clocks);
+        let logged_sites = std::mem::take(&mut self.wrong_clocks);
         for (site, link) in links {
             if link.clock_offset_ms.unsigned_abs() <= Link::CLOCK_OFFSET_MS_MAX {
                 continue;
             }
             self.wrong_clocks.insert(site.clone());
-            if !told.contains(site) {
+            if !logged_sites.contains(site) {
                 tracing::warn!(
                     site,
                     other_end_ahead_seconds = link.clock_offset_ms / 1_000,
@@ -169,12 +178,12 @@ impl LinkMaintenance {
     }
 
     fn reconcile_exchange_task(&mut self, links: &BTreeMap<String, Link>) {
-        let own = links.iter().find_map(|(site, link)| match &link.role {
+        let cloud_link = links.iter().find_map(|(site, link)| match &link.role {
             Role::Site(cloud) if link.is_joined() => Some((site, cloud)),
             Role::Site(_) | Role::Cloud { .. } => None,
         });
-        if own.map(|(_, cloud)| cloud) != self.exchanges.as_ref().map(|(cloud, _)| cloud) {
-            self.exchanges = own.map(|(site, cloud)| {
+        if cloud_link.map(|(_, cloud)| cloud) != self.exchanges.as_ref().map(|(cloud, _)| cloud) {
+            self.exchanges = cloud_link.map(|(site, cloud)| {
                 let sites = Arc::clone(&self.sites);
                 let site = site.clone();
                 let endpoint = cloud.clone();
@@ -187,12 +196,13 @@ impl LinkMaintenance {
 
     async fn update_metrics(&mut self, links: &BTreeMap<String, Link>) -> Result<(), LinkError> {
         let now = self.sites.now();
-        for gone in self
+        for removed_site in self
             .measured
             .extract_if(.., |site| !links.contains_key(site))
         {
-            metrics::update_gauges(&gone, None, Backlog::default(), now);
+            metrics::update_gauges(&removed_site, None, Backlog::default(), now);
         }
+
         if links.is_empty() || Instant::now() < self.measure_at {
             return Ok(());
         }

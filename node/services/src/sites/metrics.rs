@@ -72,6 +72,7 @@ pub(super) fn update_gauges(site: &str, link: Option<&Link>, backlog: Backlog, n
         SILENT,
         u8::from(link.is_some_and(|link| link.is_silent(now))).into(),
     );
+
     let offset = link.map_or(0, |link| link.clock_offset_ms);
     let seconds = Duration::from_millis(offset.unsigned_abs()).as_secs_f64();
     set(CLOCK_OFFSET, if offset < 0 { -seconds } else { seconds });
@@ -85,12 +86,13 @@ pub(super) fn count_bytes(site: &str, sent: usize, received: usize) {
     count(BYTES, site, sent, received);
 }
 
-pub(super) fn count_exchange(is_done: bool) {
-    counter!(EXCHANGES, "outcome" => if is_done { "done" } else { "failed" }).increment(1);
+pub(super) fn count_exchange(is_success: bool) {
+    counter!(EXCHANGES, "outcome" => if is_success { "done" } else { "failed" }).increment(1);
 }
 
 fn count(name: &'static str, site: &str, sent: usize, received: usize) {
-    for (direction, more) in [("sent", sent), ("received", received)] {
-        counter!(name, "site" => site.to_owned(), "direction" => direction).increment(more as u64);
+    for (direction, amount) in [("sent", sent), ("received", received)] {
+        counter!(name, "site" => site.to_owned(), "direction" => direction)
+            .increment(amount as u64);
     }
 }

@@ -85,12 +85,12 @@ impl SiteService {
         settings: SiteSettings,
         certificates: &CertificateService,
         signers: &Arc<Signers>,
-        shards: u16,
+        shard_count: u16,
     ) -> Arc<Self> {
         Arc::new(Self {
             certificates: certificates.clone(),
             signers: Arc::clone(signers),
-            shards,
+            shards: shard_count,
             api_certificate: settings.api_certificate,
             download_origin: settings.download_origin,
             waiting: Semaphore::new(LONG_POLLS_MAX),

@@ -119,73 +119,83 @@ impl SiteService {
 
     fn resources(&self) -> Resources {
         self.certificates.catalog.read(|catalog| {
-            let mut all = Resources::new();
+            let mut resources = Resources::new();
             for kind in kinds() {
                 for (name, resource) in catalog.list(kind, None) {
-                    all.insert(
+                    resources.insert(
                         (kind.singular().to_owned(), name.to_string()),
                         (kind, Arc::clone(resource)),
                     );
                 }
             }
-            all
+            resources
         })
     }
 
     /// In the cloud: returns all resources for a site.
     fn resources_for_site(&self, site: &str) -> Resources {
-        let mut all = self.resources();
-        all.retain(|(_, name), (kind, resource)| {
+        let mut resources = self.resources();
+        resources.retain(|(_, name), (kind, resource)| {
             Name::parse(name)
                 .is_ok_and(|name| mirror::applies_to_site(site, (*kind, &name), resource))
         });
-        let file = self
+
+        let file_cas = self
             .certificates
             .authorities
             .as_deref()
-            .and_then(|file| load_certificates(file).ok());
-        all.extend(
-            file.iter()
+            .and_then(|file_cas| load_certificates(file_cas).ok());
+        resources.extend(
+            file_cas
+                .iter()
                 .flatten()
-                .map(|one| device_ca_resource(site, one, false)),
+                .map(|certificate| device_ca_resource(site, certificate, false)),
         );
-        for known in self.signers.catalog_cas().iter() {
-            let said = &known.authority;
-            let is_foreign = said.only_site && said.site.as_ref().map(Name::as_str) != Some(site);
-            let is_trusted =
-                !said.signs_only || file.iter().flatten().any(|one| *one == known.certificate);
-            if said.is_bootstrap {
-                let (key, resource) = bootstrap_ca_resource(&known.certificate);
-                all.entry(key).or_insert(resource);
-            } else if !is_foreign && known.name.as_str().starts_with(RETIRED_CA_PREFIX) {
-                all.extend([retired_ca_resource(&known.certificate)]);
-            } else if is_trusted && !is_foreign && !known.name.as_str().starts_with(LINK_CA_PREFIX)
-            {
-                all.extend([device_ca_resource(
+
+        for ca in self.signers.catalog_cas().iter() {
+            let spec = &ca.authority;
+            let is_foreign = spec.only_site && spec.site.as_ref().map(Name::as_str) != Some(site);
+            let is_trusted = !spec.signs_only
+                || file_cas
+                    .iter()
+                    .flatten()
+                    .any(|certificate| *certificate == ca.certificate);
+            if spec.is_bootstrap {
+                let (key, resource) = bootstrap_ca_resource(&ca.certificate);
+                resources.entry(key).or_insert(resource);
+            } else if !is_foreign && ca.name.as_str().starts_with(RETIRED_CA_PREFIX) {
+                resources.extend([retired_ca_resource(&ca.certificate)]);
+            } else if is_trusted && !is_foreign && !ca.name.as_str().starts_with(LINK_CA_PREFIX) {
+                resources.extend([device_ca_resource(
                     site,
-                    &known.certificate,
-                    said.first_connect.requires_registration(),
+                    &ca.certificate,
+                    spec.first_connect.requires_registration(),
                 )]);
             }
         }
-        all
+        resources
     }
 
     pub(super) async fn manifest(&self, site: &str) -> Result<CloudResponse, LinkError> {
         // Another node may already have sent the site a newer catalog.
         let caught_up = self.certificates.catalog.catch_up().await;
-        caught_up.map_err(|why| refused(why.into()))?;
-        let (edition, all) = (self.edition(), self.resources_for_site(site).into_iter());
-        let all = all.map(|(key, (kind, resource))| (key, mirror::fingerprint(kind, &resource)));
-        Ok(CloudResponse::Manifest(edition, all.collect()))
+        caught_up.map_err(|error| refused(error.into()))?;
+        let edition = self.edition();
+        let resources = self.resources_for_site(site).into_iter();
+        let resources =
+            resources.map(|(key, (kind, resource))| (key, mirror::fingerprint(kind, &resource)));
+        Ok(CloudResponse::Manifest(edition, resources.collect()))
     }
 
     pub(super) async fn fetch(&self, site: &str, keys: &[Key]) -> Result<CloudResponse, LinkError> {
         let caught_up = self.certificates.catalog.catch_up().await;
-        caught_up.map_err(|why| refused(why.into()))?;
-        let (all, mut specs, mut bytes) = (self.resources_for_site(site), Vec::new(), 0);
+        caught_up.map_err(|error| refused(error.into()))?;
+
+        let resources = self.resources_for_site(site);
+        let mut specs = Vec::new();
+        let mut bytes = 0;
         for key in keys.iter().take(FETCHED_MAX) {
-            let spec = all
+            let spec = resources
                 .get(key)
                 .map(|(kind, resource)| fetched_spec(*kind, resource, keys));
             bytes += spec.as_ref().map_or(0, String::len);
@@ -202,53 +212,58 @@ impl SiteService {
     pub(super) async fn mirror(
         &self,
         dialer: &Dialer,
-        party: &LinkedSite,
+        linked_site: &LinkedSite,
     ) -> Result<(u64, Option<String>), LinkError> {
         let CloudResponse::Manifest(edition, manifest) =
             dialer.call(&SiteRequest::Manifest).await?
         else {
             return Err(unexpected_response());
         };
-        let (own, mut trouble) = (self.resources(), None);
-        let mut wanted = Vec::new();
+
+        let local = self.resources();
+        let mut warning = None;
+        let mut outdated = Vec::new();
         for (key, fingerprint) in &manifest {
-            if own
+            if local
                 .get(key)
-                .is_none_or(|(kind, one)| mirror::fingerprint(*kind, one) != *fingerprint)
+                .is_none_or(|(kind, resource)| mirror::fingerprint(*kind, resource) != *fingerprint)
             {
-                wanted.push(key.clone());
+                outdated.push(key.clone());
             }
         }
-        while !wanted.is_empty() {
-            let mut some: Vec<_> = wanted.iter().take(FETCHED_MAX).cloned().collect();
+
+        while !outdated.is_empty() {
+            let mut batch: Vec<_> = outdated.iter().take(FETCHED_MAX).cloned().collect();
             if self.certificates.cluster.0.nodes.oldest_release() >= Release::V0_4 {
-                some.push(contracts_key());
+                batch.push(contracts_key());
             }
-            let CloudResponse::Fetched(mut specs) = dialer.call(&SiteRequest::Fetch(some)).await?
+            let CloudResponse::Fetched(mut specs) = dialer.call(&SiteRequest::Fetch(batch)).await?
             else {
                 return Err(unexpected_response());
             };
-            specs.truncate(wanted.len().min(FETCHED_MAX));
+            specs.truncate(outdated.len().min(FETCHED_MAX));
             if specs.is_empty() {
                 return Err(unexpected_response());
             }
-            let keys: Vec<_> = wanted.drain(..specs.len()).collect();
+
+            let keys: Vec<_> = outdated.drain(..specs.len()).collect();
             for (key, spec) in keys.into_iter().zip(specs) {
                 let Some(spec) = spec else { continue };
-                let current = own.get(&key).map(|(_, current)| current.as_ref());
-                trouble = trouble.or(self.put(party, key, spec, current).await?);
+                let current = local.get(&key).map(|(_, current)| current.as_ref());
+                warning = warning.or(self.put(linked_site, key, spec, current).await?);
             }
         }
-        let mut gone = own;
-        gone.retain(|key, (_, resource)| {
+
+        let mut obsolete = local;
+        obsolete.retain(|key, (_, resource)| {
             resource.changed_by == mirror::CLOUD_AUTHOR && !manifest.contains_key(key)
         });
-        Ok((edition, trouble.or(self.delete(gone).await?)))
+        Ok((edition, warning.or(self.delete(obsolete).await?)))
     }
 
     async fn put(
         &self,
-        party: &LinkedSite,
+        linked_site: &LinkedSite,
         key: Key,
         spec: String,
         current: Option<&Resource>,
@@ -262,35 +277,39 @@ impl SiteService {
                 key.0, key.1
             )));
         };
+
         let change = mirror::change((kind, name), spec.clone(), current);
         if kind == Kind::Authority {
             // Do not restrict a CA that this cluster already trusts.
             if current.is_none() && self.trusts(&spec) {
                 return Ok(None);
             }
-        } else if let Some(current) =
-            current.filter(|one| one.revision > 0 && one.changed_by != mirror::CLOUD_AUTHOR)
+        } else if let Some(current) = current
+            .filter(|resource| resource.revision > 0 && resource.changed_by != mirror::CLOUD_AUTHOR)
         {
-            let (kept, lost) = (
-                mirror::strip_status(&spec),
-                mirror::strip_status(&mirror::spec(kind, current)),
-            );
-            if kept != lost {
-                let side = |end, at, value| ConflictingWrite {
-                    end,
+            let cloud_spec = mirror::strip_status(&spec);
+            let site_spec = mirror::strip_status(&mirror::spec(kind, current));
+            if cloud_spec != site_spec {
+                let write_of = |side, at, value| ConflictingWrite {
+                    end: side,
                     at,
                     value: Some(value),
                 };
-                let clash = FieldConflict {
+                let field_conflict = FieldConflict {
                     member: String::new(),
                     why: ConflictReason::CloudOwns,
-                    kept: side(SyncSide::Cloud, self.now(), kept),
-                    lost: side(SyncSide::Site, current.changed_at, lost),
+                    kept: write_of(SyncSide::Cloud, self.now(), cloud_spec),
+                    lost: write_of(SyncSide::Site, current.changed_at, site_spec),
                 };
-                let conflict = Conflict::new(&SyncItem::Resource(key.0, key.1), clash, self.now());
-                self.site_store()?.log(party, conflict, true).await?;
+                let conflict = Conflict::new(
+                    &SyncItem::Resource(key.0, key.1),
+                    field_conflict,
+                    self.now(),
+                );
+                self.site_store()?.log(linked_site, conflict, true).await?;
             }
         }
+
         self.change_resource(change).await
     }
 
@@ -301,16 +320,17 @@ impl SiteService {
             changed_at: Timestamp::default(),
             changed_by: String::new(),
         };
-        let pem = CaSpec::from_resource(&resource).map(|authority| authority.certificate);
+        let pem = CaSpec::from_resource(&resource).map(|ca| ca.certificate);
         let certificate = pem.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
         certificate.is_some_and(|certificate| self.signers.trusts(&certificate))
     }
 
     /// Deletes resources in repeated passes while it makes progress, because some depend on others.
-    async fn delete(&self, mut gone: Resources) -> Result<Option<String>, LinkError> {
+    async fn delete(&self, mut obsolete: Resources) -> Result<Option<String>, LinkError> {
         loop {
-            let (before, mut trouble) = (gone.len(), None);
-            for (key, (kind, resource)) in std::mem::take(&mut gone) {
+            let previous_count = obsolete.len();
+            let mut warning = None;
+            for (key, (kind, resource)) in std::mem::take(&mut obsolete) {
                 let Ok(name) = Name::parse(&key.1) else {
                     continue;
                 };
@@ -321,13 +341,14 @@ impl SiteService {
                     conditions: Conditions::default(),
                     by: mirror::CLOUD_AUTHOR.to_owned(),
                 };
-                if let Some(why) = self.change_resource(change).await? {
-                    trouble = Some(why);
-                    gone.insert(key, (kind, resource));
+                if let Some(reason) = self.change_resource(change).await? {
+                    warning = Some(reason);
+                    obsolete.insert(key, (kind, resource));
                 }
             }
-            if gone.is_empty() || gone.len() == before {
-                return Ok(trouble);
+
+            if obsolete.is_empty() || obsolete.len() == previous_count {
+                return Ok(warning);
             }
         }
     }
@@ -335,13 +356,13 @@ impl SiteService {
     /// Applies a change. Returns a rejection as a message, so that it does not block other
     /// resources.
     async fn change_resource(&self, change: Change) -> Result<Option<String>, LinkError> {
-        let what = format!("{} `{}`", change.kind, change.name);
+        let label = format!("{} `{}`", change.kind, change.name);
         match self.certificates.catalog.change(change).await {
             Ok(_) => Ok(None),
-            Err(CatalogError::Rejected(why)) => Ok(Some(format!(
-                "the site's {what} differs from the cloud's: {why}"
+            Err(CatalogError::Rejected(error)) => Ok(Some(format!(
+                "the site's {label} differs from the cloud's: {error}"
             ))),
-            Err(why @ CatalogError::Meta(_)) => Err(refused(why).into()),
+            Err(error @ CatalogError::Meta(_)) => Err(refused(error).into()),
         }
     }
 }

@@ -33,18 +33,19 @@ impl Token {
 
     /// Parses a token. Ignores whitespace, such as line breaks from an email.
     pub(super) fn parse(text: &str) -> Result<Self, LinkError> {
-        let wrong = |why: &str| LinkError::Invalid("#/token", why.to_owned());
+        let invalid = |reason: &str| LinkError::Invalid("#/token", reason.to_owned());
         let text: String = text
             .trim_start_matches('\u{feff}')
             .split_whitespace()
             .collect();
-        let digits = text.strip_prefix(PREFIX).ok_or_else(|| {
-            wrong("the token of a site begins with `umbel_site_`: `umbel ctl site-link token NAME --cloud URL` in the cloud makes one")
+        let encoded = text.strip_prefix(PREFIX).ok_or_else(|| {
+            invalid("the token of a site begins with `umbel_site_`: `umbel ctl site-link token NAME --cloud URL` in the cloud makes one")
         })?;
-        let json = BASE64.decode(digits).ok();
+
+        let json = BASE64.decode(encoded).ok();
         let token = json.and_then(|json| serde_json::from_slice::<Self>(&json).ok());
         let token = token.filter(|token| site_name(&token.site).is_ok());
-        token.ok_or_else(|| wrong("the token is cut off or changed: copy all of it"))
+        token.ok_or_else(|| invalid("the token is cut off or changed: copy all of it"))
     }
 }
 
@@ -59,28 +60,29 @@ pub(super) fn digest(secret: &str) -> Digest {
 
 /// Validates the name of a linked site.
 pub(super) fn site_name(site: &str) -> Result<Name, LinkError> {
-    let wrong = |why| LinkError::Invalid("path:name", why);
+    let invalid = |reason| LinkError::Invalid("path:name", reason);
     if site.len() > SITE_BYTES_MAX {
-        return Err(wrong(format!(
+        return Err(invalid(format!(
             "the name of a linked site has at most {SITE_BYTES_MAX} bytes"
         )));
     }
-    Name::parse(site).map_err(|why| wrong(why.to_string()))
+    Name::parse(site).map_err(|reason| invalid(reason.to_string()))
 }
 
 /// Validates the cloud's URLs and strips trailing slashes.
 pub(super) fn validate_urls(urls: &[String]) -> Result<Vec<String>, LinkError> {
-    let wrong = |why| LinkError::Invalid("#/urls", why);
+    let invalid = |reason| LinkError::Invalid("#/urls", reason);
     if !(1..=URLS_MAX).contains(&urls.len()) {
-        return Err(wrong(format!(
+        return Err(invalid(format!(
             "a site needs 1 to {URLS_MAX} addresses of the cloud"
         )));
     }
+
     let checked = urls.iter().map(|url| {
         let url = url.trim().trim_end_matches('/');
-        let is_fit = url.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https") && umbel_web::is_private(&uri));
-        let why = "a cloud address must be the HTTPS URL of its API, like https://cloud.example.com:8444, without user or query";
-        (is_fit && !url.contains(['@', '?', '#'])).then(|| url.to_owned()).ok_or_else(|| wrong(why.to_owned()))
+        let is_valid = url.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https") && umbel_web::is_private(&uri));
+        let reason = "a cloud address must be the HTTPS URL of its API, like https://cloud.example.com:8444, without user or query";
+        (is_valid && !url.contains(['@', '?', '#'])).then(|| url.to_owned()).ok_or_else(|| invalid(reason.to_owned()))
     });
     checked.collect()
 }

@@ -61,24 +61,30 @@ impl SiteService {
     /// Collects about `bytes` of unsent changes.
     pub(super) async fn collect_outgoing(
         &self,
-        party: &LinkedSite,
+        linked_site: &LinkedSite,
         bytes: u32,
     ) -> Result<Outgoing, LinkError> {
-        let (rows, until) = (self.site_store()?, Instant::now() + REVIEW_TIMEOUT);
+        let store = self.site_store()?;
+        let deadline = Instant::now() + REVIEW_TIMEOUT;
         let mut has_reviewed = false;
         let collected = loop {
-            let mut collected = rows.collect(party, bytes).await?;
+            let mut collected = store.collect(linked_site, bytes).await?;
             let reviews = std::mem::take(&mut collected.reviews);
-            if reviews.is_empty() || Instant::now() >= until || !self.review(party, reviews).await?
+            if reviews.is_empty()
+                || Instant::now() >= deadline
+                || !self.review(linked_site, reviews).await?
             {
                 break collected;
             }
             has_reviewed = true;
         };
+
         let mut waiting = 0;
         if collected.has_more {
-            let all = rows.backlog(&party.site, COUNTED_MAX).await?.count;
-            waiting = all.saturating_sub(collected.changes.len() as u64).max(1);
+            let backlog = store.backlog(&linked_site.site, COUNTED_MAX).await?.count;
+            waiting = backlog
+                .saturating_sub(collected.changes.len() as u64)
+                .max(1);
         }
         Ok(Outgoing {
             changes: collected.changes,
@@ -91,92 +97,103 @@ impl SiteService {
     /// lack. Returns `true` if any review completed.
     async fn review(
         &self,
-        party: &LinkedSite,
+        linked_site: &LinkedSite,
         reviews: Vec<(Ticket, SyncItem)>,
     ) -> Result<bool, LinkError> {
-        let (mut devices, mut lists) = (Vec::new(), BTreeMap::<_, (Vec<_>, BTreeMap<_, _>)>::new());
+        let mut devices = Vec::new();
+        let mut lists = BTreeMap::<_, (Vec<_>, BTreeMap<_, _>)>::new();
         for (ticket, item) in reviews {
             if let SyncItem::Entry(list, id) = item {
                 let (tickets, entries) = lists.entry(list).or_default();
                 tickets.push(ticket);
                 entries.insert(id, None);
             } else if let Some(device) = item.device() {
-                devices.push(self.review_device(party, device.clone(), ticket));
+                devices.push(self.review_device(linked_site, device.clone(), ticket));
             }
         }
+
         let devices: Vec<_> = stream::iter(devices)
             .buffer_unordered(DEVICE_CONCURRENCY)
             .collect()
             .await;
-        let mut done: Vec<_> = devices.into_iter().flatten().collect();
+        let mut settled: Vec<_> = devices.into_iter().flatten().collect();
         for (list, (tickets, entries)) in lists {
-            if self.apply_list_entries(party, list, entries).await == Verdict::Settled {
-                done.extend(tickets);
+            if self.apply_list_entries(linked_site, list, entries).await == Verdict::Settled {
+                settled.extend(tickets);
             }
         }
-        let receipts: Vec<_> = done
+
+        let receipts: Vec<_> = settled
             .into_iter()
             .map(|ticket| (ticket, Verdict::Settled))
             .collect();
         let has_any = !receipts.is_empty();
-        self.site_store()?.record_receipts(party, receipts).await?;
+        self.site_store()?
+            .record_receipts(linked_site, receipts)
+            .await?;
         Ok(has_any)
     }
 
     /// Reviews a device and returns the ticket on success.
     async fn review_device(
         &self,
-        party: &LinkedSite,
+        linked_site: &LinkedSite,
         device: DeviceId,
         ticket: Ticket,
     ) -> Option<Ticket> {
-        let reviewed = async {
-            if self.site_store()?.review(party, &device).await? {
+        let result = async {
+            if self.site_store()?.review(linked_site, &device).await? {
                 self.certificates.sync_device_certificates(&device).await?;
             }
             Ok(Verdict::Settled)
         };
-        let reviewed: Result<_, LinkError> = Box::pin(reviewed).await;
-        if reviewed == Err(Refused::Quarantined.into()) {
+        let result: Result<_, LinkError> = Box::pin(result).await;
+
+        if result == Err(Refused::Quarantined.into()) {
             // Skip the device, or it would block its shard. Its next change is sent normally.
-            tracing::warn!(site = party.site, %device, "site sync skips a quarantined device");
+            tracing::warn!(site = linked_site.site, %device, "site sync skips a quarantined device");
             return Some(ticket);
         }
-        (defer_on_error(party, reviewed) == Verdict::Settled).then_some(ticket)
+        (defer_on_error(linked_site, result) == Verdict::Settled).then_some(ticket)
     }
 
     /// Applies the other end's changes and returns a result for each.
     pub(super) async fn apply_incoming(
         &self,
-        party: &LinkedSite,
+        linked_site: &LinkedSite,
         changes: Vec<Change>,
     ) -> Vec<Verdict> {
         let mut verdicts = vec![Verdict::Later; changes.len()];
-        let mut lanes = BTreeMap::<_, Vec<_>>::new();
-        for (place, change) in changes.into_iter().enumerate() {
-            lanes
+        let mut by_key = BTreeMap::<_, Vec<_>>::new();
+        for (index, change) in changes.into_iter().enumerate() {
+            by_key
                 .entry(OrderingKey::for_change(&change))
                 .or_default()
-                .push((place, change));
+                .push((index, change));
         }
-        let guarded = if lanes.is_empty() {
+
+        let protected = if by_key.is_empty() {
             BTreeSet::new()
         } else {
             self.protected_memberships()
         };
-        let mut work = Vec::new();
-        for (lane, changes) in lanes {
-            work.push(Box::pin(
-                self.apply_in_order(party, lane, changes, &guarded),
-            ));
+        let mut futures = Vec::new();
+        for (key, changes) in by_key {
+            futures.push(Box::pin(self.apply_in_order(
+                linked_site,
+                key,
+                changes,
+                &protected,
+            )));
         }
-        let done: Vec<_> = stream::iter(work)
+        let results: Vec<_> = stream::iter(futures)
             .buffer_unordered(DEVICE_CONCURRENCY)
             .collect()
             .await;
-        for (place, verdict) in done.into_iter().flatten() {
-            if let Some(kept) = verdicts.get_mut(place) {
-                *kept = verdict;
+
+        for (index, verdict) in results.into_iter().flatten() {
+            if let Some(slot) = verdicts.get_mut(index) {
+                *slot = verdict;
             }
         }
         verdicts
@@ -184,13 +201,13 @@ impl SiteService {
 
     async fn apply_in_order(
         &self,
-        party: &LinkedSite,
-        lane: OrderingKey,
+        linked_site: &LinkedSite,
+        key: OrderingKey,
         changes: Vec<(usize, Change)>,
-        guarded: &BTreeSet<String>,
+        protected: &BTreeSet<String>,
     ) -> Vec<(usize, Verdict)> {
-        if let OrderingKey::List(list) = lane {
-            let (places, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
+        if let OrderingKey::List(list) = key {
+            let (indexes, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
             let mut entries = BTreeMap::new();
             for change in changes {
                 if let Change::Item {
@@ -202,40 +219,41 @@ impl SiteService {
                     entries.insert(id, Some(replica));
                 }
             }
-            let verdict = self.apply_list_entries(party, list, entries).await;
-            return places.into_iter().map(|place| (place, verdict)).collect();
+            let verdict = self.apply_list_entries(linked_site, list, entries).await;
+            return indexes.into_iter().map(|index| (index, verdict)).collect();
         }
+
         let mut verdicts = Vec::new();
-        for (place, change) in changes {
-            let taken = Box::pin(self.apply_change(party, change, guarded)).await;
-            verdicts.push((place, defer_on_error(party, taken)));
+        for (index, change) in changes {
+            let result = Box::pin(self.apply_change(linked_site, change, protected)).await;
+            verdicts.push((index, defer_on_error(linked_site, result)));
         }
         verdicts
     }
 
     async fn apply_list_entries(
         &self,
-        party: &LinkedSite,
+        linked_site: &LinkedSite,
         name: String,
         entries: BTreeMap<String, Option<Replica>>,
     ) -> Verdict {
-        let site = party.site.clone();
-        let taken = async {
+        let site = linked_site.site.clone();
+        let apply = async {
             self.site_store()?
                 .receive_entries(&ListId { site, name }, entries)
                 .await?;
             Ok(Verdict::Settled)
         };
-        defer_on_error(party, taken.await)
+        defer_on_error(linked_site, apply.await)
     }
 
     async fn apply_change(
         &self,
-        party: &LinkedSite,
+        linked_site: &LinkedSite,
         change: Change,
-        guarded: &BTreeSet<String>,
+        protected: &BTreeSet<String>,
     ) -> Result<Verdict, LinkError> {
-        let rows = self.site_store()?;
+        let store = self.site_store()?;
         let (item, replica, version) = match change {
             Change::Item {
                 item,
@@ -243,39 +261,44 @@ impl SiteService {
                 version,
             } => (item, replica, version),
             Change::Conflict(conflict) => {
-                rows.log(party, conflict, false).await?;
+                store.log(linked_site, conflict, false).await?;
                 return Ok(Verdict::Settled);
             },
         };
+
         let is_record = matches!(item, SyncItem::Device(_));
         let incoming = Incoming {
             item: item.clone(),
             replica,
             version,
             guarded: if is_record {
-                guarded.clone()
+                protected.clone()
             } else {
                 BTreeSet::new()
             },
         };
-        let (router, mut ordered) = (&self.certificates.router, None);
-        if let (SyncSide::Site, SyncItem::Shadow(device, ShadowKind::Classic)) = (party.end, &item)
+
+        let router = &self.certificates.router;
+        let mut command_state = None;
+        if let (SyncSide::Site, SyncItem::Shadow(device, ShadowKind::Classic)) =
+            (linked_site.end, &item)
         {
-            ordered = router.desired_command_state(device).await?;
+            command_state = router.desired_command_state(device).await?;
         }
+
         // If this node crashes between the two steps, the unacknowledged change is resent.
-        let (verdict, wanted) = rows.receive(party, incoming).await?;
-        match (item, wanted) {
-            (SyncItem::Certificate(device, id), Some(wanted)) => {
+        let (verdict, desired) = store.receive(linked_site, incoming).await?;
+        match (item, desired) {
+            (SyncItem::Certificate(device, id), Some(desired)) => {
                 self.certificates
-                    .mirror_certificate(party, (device, id), &wanted)
+                    .mirror_certificate(linked_site, (device, id), &desired)
                     .await?;
             },
-            (SyncItem::Ban(device), Some(wanted)) => {
-                self.certificates.mirror_ban(device, &wanted).await?;
+            (SyncItem::Ban(device), Some(desired)) => {
+                self.certificates.mirror_ban(device, &desired).await?;
             },
             (SyncItem::Shadow(device, _), _) => {
-                if let Some(before) = ordered {
+                if let Some(before) = command_state {
                     router.send_changed_commands(&device, &before).await?;
                 }
             },
@@ -301,9 +324,9 @@ impl SiteService {
     }
 }
 
-fn defer_on_error(party: &LinkedSite, outcome: Result<Verdict, LinkError>) -> Verdict {
+fn defer_on_error(linked_site: &LinkedSite, outcome: Result<Verdict, LinkError>) -> Verdict {
     outcome.unwrap_or_else(|error| {
-        tracing::debug!(site = party.site, %error, "a change has to wait");
+        tracing::debug!(site = linked_site.site, %error, "a change has to wait");
         Verdict::Later
     })
 }

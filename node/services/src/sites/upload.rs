@@ -38,12 +38,13 @@ impl SiteService {
         cursors: &[u64],
         limit: usize,
     ) -> Result<Vec<Vec<Event>>, Refused> {
-        let (store, mut asked) = (self.certificates.router.event_store()?, Vec::new());
+        let store = self.certificates.router.event_store()?;
+        let mut requests = Vec::new();
         for shard in 0..self.shards {
             let after = cursors.get(usize::from(shard)).copied().unwrap_or_default();
-            asked.push(Box::pin(store.changes(ShardId(shard), after, limit)));
+            requests.push(Box::pin(store.changes(ShardId(shard), after, limit)));
         }
-        try_join_all(asked).await
+        try_join_all(requests).await
     }
 
     /// Returns the arrival time of the oldest event at the cursors, if any.
@@ -56,27 +57,31 @@ impl SiteService {
     pub(super) async fn unsent_events(
         &self,
         cursors: &[u64],
-        bytes: u32,
+        max_bytes: u32,
     ) -> Result<UnsentEvents, Refused> {
         let mut unsent = UnsentEvents {
             cursors: cursors.to_vec(),
             ..UnsentEvents::default()
         };
         unsent.cursors.resize(usize::from(self.shards), 0);
-        let all = self.events_after(cursors, EVENTS_PER_SHARD).await?;
-        for (events, cursor) in all.into_iter().zip(&mut unsent.cursors) {
+
+        let by_shard = self.events_after(cursors, EVENTS_PER_SHARD).await?;
+        for (events, cursor) in by_shard.into_iter().zip(&mut unsent.cursors) {
             for event in events {
-                if unsent.bytes >= bytes as usize {
+                if unsent.bytes >= max_bytes as usize {
                     break;
                 }
-                let (came, mut part) = (event.received_at, event.known);
+                let received_at = event.received_at;
+                let mut part = event.known;
                 // Attachments stay in this cluster.
                 part.attachments.clear();
                 // The cloud dates an event without a time by its arrival, but a time that is set
                 // cannot be corrected by a later part. If any part has the time, it is the part
                 // with the kind.
-                let is_complete = part.kind.is_some() || self.now().since(came) > COMPLETE_AFTER;
-                part.at = part.at.or_else(|| is_complete.then_some(came));
+                let is_complete =
+                    part.kind.is_some() || self.now().since(received_at) > COMPLETE_AFTER;
+                part.at = part.at.or_else(|| is_complete.then_some(received_at));
+
                 (unsent.count, unsent.bytes) =
                     (unsent.count + 1, unsent.bytes + part.encoded_size_bound());
                 unsent.events.entry(event.device).or_default().push(part);
@@ -89,15 +94,15 @@ impl SiteService {
     /// In the cloud: stores the events of the site's devices, including those whose move the site
     /// has not learned of yet. Returns `false` if the site must resend.
     pub(super) async fn store_events(&self, site: &str, events: Events) -> bool {
-        let mut work = Vec::new();
+        let mut writes = Vec::new();
         for (device, parts) in events {
-            work.push(Box::pin(self.store_device_events(site, device, parts)));
+            writes.push(Box::pin(self.store_device_events(site, device, parts)));
         }
-        let stored: Vec<_> = stream::iter(work)
+        let results: Vec<_> = stream::iter(writes)
             .buffer_unordered(WRITE_CONCURRENCY)
             .collect()
             .await;
-        stored.iter().all(Result::is_ok)
+        results.iter().all(Result::is_ok)
     }
 
     async fn store_device_events(
@@ -112,21 +117,22 @@ impl SiteService {
             end: SyncSide::Cloud,
         };
         let view = router.device(&device).await?;
-        let is_there = view.map(|view| view.record.attributes.site.as_deref() == Some(site));
-        let is_taken = match is_there {
+        let is_at_site = view.map(|view| view.record.attributes.site.as_deref() == Some(site));
+        let is_accepted = match is_at_site {
             Some(true) => true,
             Some(false) => self.site_store()?.is_leaving(&cloud, &device).await?,
             None => false,
         };
-        if !is_taken {
+        if !is_accepted {
             return self.log_dropped(&cloud, device, &parts).await;
         }
+
         let parts = parts.into_iter().filter_map(sanitize_part).collect();
         let written = router.event_store()?.write(&device, parts).await?;
         let outcomes = written.into_iter().flat_map(|written| written.outcomes);
         // One device that exceeds its storage limit must not block the events of the others.
         let rejected = outcomes
-            .filter(|one| matches!(one, Outcome::Rejected(_)))
+            .filter(|outcome| matches!(outcome, Outcome::Rejected(_)))
             .count();
         if rejected > 0 {
             metrics::counter!(SITE_SKIPPED).increment(rejected as u64);
@@ -143,20 +149,22 @@ impl SiteService {
         parts: &[EventPart],
     ) -> Result<(), Refused> {
         metrics::counter!(SITE_SKIPPED).increment(parts.len() as u64);
-        let named = parts.iter().map(|one| json!({"id": one.id.as_str(), "kind": one.kind, "at": one.at.map(Timestamp::rfc3339)}));
-        let (lost, now) = (named.collect::<Value>().to_string(), self.now());
-        let version = |end, value| ConflictingWrite {
-            end,
+        let summaries = parts.iter().map(|part| json!({"id": part.id.as_str(), "kind": part.kind, "at": part.at.map(Timestamp::rfc3339)}));
+        let dropped_json = summaries.collect::<Value>().to_string();
+        let now = self.now();
+
+        let write_of = |side, value| ConflictingWrite {
+            end: side,
             at: now,
             value,
         };
-        let clash = FieldConflict {
+        let field_conflict = FieldConflict {
             member: "/events".to_owned(),
             why: ConflictReason::Refused,
-            kept: version(SyncSide::Cloud, None),
-            lost: version(SyncSide::Site, Some(lost)),
+            kept: write_of(SyncSide::Cloud, None),
+            lost: write_of(SyncSide::Site, Some(dropped_json)),
         };
-        let conflict = Conflict::new(&SyncItem::Device(device), clash, now);
+        let conflict = Conflict::new(&SyncItem::Device(device), field_conflict, now);
         self.site_store()?.log(cloud, conflict, true).await
     }
 }
@@ -164,7 +172,9 @@ impl SiteService {
 /// Revalidates a part from another cluster, which has bypassed the local constructors.
 fn sanitize_part(mut part: EventPart) -> Option<EventPart> {
     part.attachments.clear();
-    part.confidence = part.confidence.and_then(|one| Confidence::new(one.get()));
+    part.confidence = part
+        .confidence
+        .and_then(|confidence| Confidence::new(confidence.get()));
     part.data = Data::from_fields(&part.data.fields()).ok()?;
     Some(part)
 }

@@ -146,15 +146,15 @@ pub(super) struct SyncResponse {
 }
 
 pub(super) fn encode(message: &impl Serialize) -> Result<Vec<u8>, LinkError> {
-    codec::encode(FORMAT, message).map_err(|why| LinkError::Conflict(why.to_string()))
+    codec::encode(FORMAT, message).map_err(|error| LinkError::Conflict(error.to_string()))
 }
 
 /// Omits the decoding error, which may quote biometric data.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, LinkError> {
-    codec::decode(FORMAT, bytes).map_err(|_quotes| {
-        let why =
+    codec::decode(FORMAT, bytes).map_err(|_contains_input| {
+        let reason =
             "site and cloud do not understand each other: update the one with the older release";
-        LinkError::Invalid("#", why.to_owned())
+        LinkError::Invalid("#", reason.to_owned())
     })
 }
 

@@ -34,26 +34,28 @@ pub async fn with_signing_key(
         Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(prepared),
     };
     // Catalog validation rejects a spec that is not an object.
-    let Ok(mut said) = members(spec) else {
+    let Ok(mut fields) = members(spec) else {
         return Ok(prepared);
     };
+
     let token = read_stored(vault, Kind::Token, &name, Token::from_resource).flatten();
-    let is_wanted = match said.get("aws") {
-        Some(Json::Bool(wanted)) => *wanted,
+    let is_for_aws = match fields.get("aws") {
+        Some(Json::Bool(flag)) => *flag,
         None if is_merge => token.as_ref().is_some_and(|token| token.is_for_aws),
         _ => false,
     };
     let has_key = token.is_some_and(|token| token.signing_key.is_some());
+
     let key = match &prepared.secret {
-        Some(secret) if is_wanted => {
-            let with = vault.sealing_key().await.map_err(refused)?;
-            let sealed = SecretCipher::new(&with)
-                .and_then(|sealer| sealer.encrypt(&encryption_context(&name), secret.reveal()))
+        Some(secret) if is_for_aws => {
+            let encryption_key = vault.sealing_key().await.map_err(refused)?;
+            let encrypted = SecretCipher::new(&encryption_key)
+                .and_then(|cipher| cipher.encrypt(&encryption_context(&name), secret.reveal()))
                 .ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))?;
-            Json::Text(sealed.into())
+            Json::Text(encrypted.into())
         },
-        None if is_wanted && has_key => return Ok(prepared),
-        None if is_wanted => {
+        None if is_for_aws && has_key => return Ok(prepared),
+        None if is_for_aws => {
             let detail = "only a new secret can sign requests of AWS clients, because the current one is stored only as a hash: add `\"secret\": null` to get another one";
             return Err(Refused::Rejected(ChangeError::Invalid(InvalidField {
                 pointer: "/spec/aws".to_owned(),
@@ -63,9 +65,10 @@ pub async fn with_signing_key(
         _ if has_key => Json::Null,
         _ => return Ok(prepared),
     };
-    said.insert("signing_key", key);
+
+    fields.insert("signing_key", key);
     spec.clear();
-    write_value(spec, &Json::Object(said));
+    write_value(spec, &Json::Object(fields));
     Ok(prepared)
 }
 
@@ -81,21 +84,26 @@ impl UserService {
         &self,
         token: &str,
     ) -> Result<(Principal, Secret), AuthenticationError> {
-        let known = self.directory.snapshot();
+        let snapshot = self.directory.snapshot();
         let name = Name::parse(token).ok();
-        let pass = name.as_ref().and_then(|name| known.passes.get(name));
-        let (Some(name), Some(pass)) = (name, pass) else {
+        let cached_token = name.as_ref().and_then(|name| snapshot.passes.get(name));
+        let (Some(name), Some(cached_token)) = (name, cached_token) else {
             return Err(unauthenticated("there is no token of this name"));
         };
-        let Some(sealed) = pass.signing_key.as_deref() else {
-            let why = "this token cannot sign requests of AWS clients: create one with `umbel token create NAME --aws`";
-            return Err(unauthenticated(why));
+
+        let Some(encrypted) = cached_token.signing_key.as_deref() else {
+            let reason = "this token cannot sign requests of AWS clients: create one with `umbel token create NAME --aws`";
+            return Err(unauthenticated(reason));
         };
-        let principal = self.check_expiry(&pass.principal, pass.expires_at)?;
-        let key = self.vault.as_ref().and_then(|all| all.known_sealing_key());
+        let principal = self.check_expiry(&cached_token.principal, cached_token.expires_at)?;
+
+        let key = self
+            .vault
+            .as_ref()
+            .and_then(|vault| vault.known_sealing_key());
         let secret = key
             .and_then(|key| SecretCipher::new(&key))
-            .and_then(|sealer| sealer.decrypt(&encryption_context(&name), sealed));
+            .and_then(|cipher| cipher.decrypt(&encryption_context(&name), encrypted));
         let secret = secret.ok_or_else(|| {
             unauthenticated(
                 "the secret of this token was encrypted by another cluster: give it a new secret",
@@ -110,6 +118,6 @@ fn encryption_context(name: &Name) -> String {
     format!("token/{name}/signing_key")
 }
 
-fn unauthenticated(why: &'static str) -> AuthenticationError {
-    AuthenticationError::Unauthenticated(why.into())
+fn unauthenticated(reason: &'static str) -> AuthenticationError {
+    AuthenticationError::Unauthenticated(reason.into())
 }

@@ -49,21 +49,22 @@ const FIRST_USER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Writes a file with mode 0600, replacing any existing file and its permissions.
 fn write_private(path: &Path, text: &str) -> io::Result<()> {
-    let draft = path.with_extension("draft");
-    match fs::remove_file(&draft) {
+    let temp_path = path.with_extension("draft");
+    match fs::remove_file(&temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {},
     }
     let mut options = OpenOptions::new();
     let file = options.write(true).create_new(true).mode(0o600);
-    writeln!(file.open(&draft)?, "{text}")?;
-    fs::rename(&draft, path)
+    writeln!(file.open(&temp_path)?, "{text}")?;
+    fs::rename(&temp_path, path)
 }
 
 /// Generates a new local admin token. Read access to the data directory identifies the node's OS
 /// user, who has all permissions.
-pub(super) fn create_local_admin_token(data: &Path) -> (String, PathBuf) {
-    let (key, path) = (new_secret(Purpose::Machine), data.join(KEY_FILE));
+pub(super) fn create_local_admin_token(data_dir: &Path) -> (String, PathBuf) {
+    let key = new_secret(Purpose::Machine);
+    let path = data_dir.join(KEY_FILE);
     if let Err(error) = write_private(&path, &key) {
         // A node with a full disk must still serve.
         tracing::warn!(path = %path.display(), %error, "cannot write the machine key for local access");
@@ -79,33 +80,35 @@ pub(super) struct FirstUser {
 
 impl FirstUser {
     /// Creates `admin` unless a user exists, and reports the password once. Only one node succeeds.
-    pub(super) async fn create_if_missing(self, people: Arc<UserService>) {
-        let mut made: Option<(String, String)> = None;
+    pub(super) async fn create_if_missing(self, users: Arc<UserService>) {
+        let mut credentials: Option<(String, String)> = None;
         let mut retries = 0;
-        while !people.has_users() {
-            if made.is_none() {
+        while !users.has_users() {
+            if credentials.is_none() {
                 let password = new_password();
-                let hash = people.checks.hashes().hash(password.clone().into()).await;
-                made = hash.ok().map(|hash| (password, hash));
+                let hash = users.checks.hashes().hash(password.clone().into()).await;
+                credentials = hash.ok().map(|hash| (password, hash));
             }
-            let Some((password, hash)) = &made else {
+            let Some((password, hash)) = &credentials else {
                 sleep(BACKOFF.delay(retries, 0)).await;
                 continue;
             };
-            match people.make_admin(hash).await {
+
+            match users.make_admin(hash).await {
                 Ok(()) => return self.report_password(password),
                 // The response to an earlier attempt may have been lost.
-                Err(Refused::Rejected(ChangeError::Exists(..))) if people.is_admin_hash(hash) => {
+                Err(Refused::Rejected(ChangeError::Exists(..))) if users.is_admin_hash(hash) => {
                     return self.report_password(password);
                 },
                 Err(Refused::Rejected(ChangeError::Exists(..))) => return,
-                Err(refused) => tracing::debug!(%refused, "there is no first user yet"),
+                Err(error) => tracing::debug!(refused = %error, "there is no first user yet"),
             }
             sleep(BACKOFF.delay(retries, 0)).await;
             retries += 1;
         }
-        if let Some((password, hash)) = &made
-            && people.is_admin_hash(hash)
+
+        if let Some((password, hash)) = &credentials
+            && users.is_admin_hash(hash)
         {
             self.report_password(password);
         }
@@ -139,22 +142,27 @@ impl UserService {
     /// Creates a signing token for the first user and writes an AWS credentials file. Only one node
     /// succeeds.
     pub(crate) async fn write_aws_credentials(&self, path: &Path) {
-        let (mut tried, mut retries) = (Vec::new(), 0);
-        while let Err(refused) = self.make_aws_token(&mut tried).await {
-            if let Refused::Rejected(why) = &refused
-                && !matches!(why, ChangeError::TooOld { .. })
+        let mut attempted_secrets = Vec::new();
+        let mut retries = 0;
+        while let Err(error) = self.make_aws_token(&mut attempted_secrets).await {
+            if let Refused::Rejected(cause) = &error
+                && !matches!(cause, ChangeError::TooOld { .. })
             {
                 break;
             }
-            tracing::debug!(%refused, "there are no keys for tools of AWS yet");
+            tracing::debug!(refused = %error, "there are no keys for tools of AWS yet");
             sleep(BACKOFF.delay(retries, 0)).await;
             retries += 1;
         }
+
         // The response to an earlier attempt may have been lost.
         let Ok((_, secret)) = self.signer_of(AWS_TOKEN) else {
             return;
         };
-        if tried.iter().any(|ours| ours.reveal() == secret.reveal()) {
+        if attempted_secrets
+            .iter()
+            .any(|attempted| attempted.reveal() == secret.reveal())
+        {
             let text = format!(
                 "[default]\naws_access_key_id = {AWS_TOKEN}\naws_secret_access_key = {}",
                 secret.reveal()
@@ -166,23 +174,25 @@ impl UserService {
     }
 
     /// Adds the secret to `tried` if the token was created or the outcome is unknown.
-    async fn make_aws_token(&self, tried: &mut Vec<Secret>) -> Result<(), Refused> {
+    async fn make_aws_token(&self, attempted_secrets: &mut Vec<Secret>) -> Result<(), Refused> {
         let Some(vault) = &self.vault else {
             return Ok(());
         };
+
         let spec = format!(r#"{{"user":"{ADMIN}","aws":true}}"#);
         let change = local_change(Kind::Token, AWS_TOKEN, Verb::Create(spec));
-        let made = prepare_change(
+        let prepared = prepare_change(
             &self.checks,
             self.records.as_ref(),
             self.clock.wall(),
             change,
         )
         .await?;
-        let made = with_signing_key(vault.as_ref(), made).await?;
-        let outcome = self.change(made.change).await.map(drop);
+        let prepared = with_signing_key(vault.as_ref(), prepared).await?;
+
+        let outcome = self.change(prepared.change).await.map(drop);
         if matches!(outcome, Ok(()) | Err(Refused::Unknown)) {
-            tried.extend(made.secret);
+            attempted_secrets.extend(prepared.secret);
         }
         outcome
     }
@@ -216,10 +226,10 @@ fn local_change(kind: Kind, name: &str, verb: Verb) -> Change {
 }
 
 fn new_password() -> String {
-    let mut random = rand::rng();
+    let mut rng = rand::rng();
     let mut letter = || {
-        let at = random.random_range(0..PASSWORD_ALPHABET.len());
-        char::from(PASSWORD_ALPHABET.get(at).copied().unwrap_or(b'x'))
+        let index = rng.random_range(0..PASSWORD_ALPHABET.len());
+        char::from(PASSWORD_ALPHABET.get(index).copied().unwrap_or(b'x'))
     };
     let groups: Vec<String> = (0..PASSWORD_GROUPS)
         .map(|_| (0..5).map(|_| letter()).collect())
@@ -231,30 +241,33 @@ fn new_password() -> String {
 /// creates the first user. A cluster with users is not new.
 pub async fn bootstrap(
     settings: &UserSettings,
-    people: &Arc<UserService>,
+    users: &Arc<UserService>,
     signers: &Arc<Signers>,
     is_standalone: bool,
 ) -> AbortOnDropHandle<()> {
-    let first = FirstUser {
+    let first_user = FirstUser {
         file: settings.admin_password_file.clone(),
     };
-    let credentials = settings.aws_credentials_file.clone();
-    let ca = settings.ca_file.clone();
-    let (people, signers) = (Arc::clone(people), Arc::clone(signers));
-    let mut found =
+    let credentials_file = settings.aws_credentials_file.clone();
+    let ca_file = settings.ca_file.clone();
+    let users = Arc::clone(users);
+    let signers = Arc::clone(signers);
+
+    let mut task =
         AbortOnDropHandle::new(tokio::spawn(critical("first_administrator", async move {
-            if let Some(ca) = ca
-                && !people.has_users()
+            if let Some(ca_file) = ca_file
+                && !users.has_users()
             {
-                signers.import_local_ca(&ca).await;
+                signers.import_local_ca(&ca_file).await;
             }
-            first.create_if_missing(Arc::clone(&people)).await;
-            if let Some(file) = credentials.filter(|file| !file.exists()) {
-                people.write_aws_credentials(&file).await;
+            first_user.create_if_missing(Arc::clone(&users)).await;
+            if let Some(file) = credentials_file.filter(|file| !file.exists()) {
+                users.write_aws_credentials(&file).await;
             }
         })));
-    if is_standalone && timeout(FIRST_USER_TIMEOUT, &mut found).await.is_err() {
+
+    if is_standalone && timeout(FIRST_USER_TIMEOUT, &mut task).await.is_err() {
         tracing::debug!("there is no first user yet");
     }
-    found
+    task
 }

@@ -132,6 +132,7 @@ impl DirectorySnapshot {
         };
         let mut sites = changed(Kind::Site);
         sites.retain(|site| position(catalog, site) != position(&self.source, site));
+
         let [mut users, mut tokens, mut sessions] =
             [Kind::User, Kind::Token, Kind::Session].map(changed);
         if [&roles, &groups, &sites, &users, &tokens, &sessions]
@@ -140,43 +141,53 @@ impl DirectorySnapshot {
         {
             return None;
         }
+
         let mut next = Self {
             source: catalog.clone(),
             ..self.clone()
         };
         next.copy_definitions(&roles, &groups, &sites);
-        let holders = |kind, names: &BTreeSet<Name>, wanted| -> Vec<Name> {
+
+        let dependents = |kind, names: &BTreeSet<Name>, dependent_kind| -> Vec<Name> {
             // Any scope may name a group, or have a polygon around a site.
             if !groups.is_empty() || !sites.is_empty() {
                 return catalog
-                    .list(wanted, None)
+                    .list(dependent_kind, None)
                     .map(|(name, _)| name.clone())
                     .collect();
             }
-            let all = names
+            let references = names
                 .iter()
                 .flat_map(|name| catalog.required_by(kind, name));
-            all.filter(|(kind, _)| *kind == wanted)
+            references
+                .filter(|(kind, _)| *kind == dependent_kind)
                 .map(|(_, name)| name.clone())
                 .collect()
         };
-        users.extend(holders(Kind::Role, &roles, Kind::User));
-        tokens.extend(holders(Kind::Role, &roles, Kind::Token));
-        tokens.extend(holders(Kind::User, &users, Kind::Token));
-        sessions.extend(holders(Kind::User, &users, Kind::Session));
+
+        users.extend(dependents(Kind::Role, &roles, Kind::User));
+        tokens.extend(dependents(Kind::Role, &roles, Kind::Token));
+        tokens.extend(dependents(Kind::User, &users, Kind::Token));
+        sessions.extend(dependents(Kind::User, &users, Kind::Session));
         next.remove_entries(&self.source, [&users, &tokens, &sessions]);
+
         let current = |kind, names: BTreeSet<Name>| {
             names
                 .into_iter()
                 .filter_map(move |name| Some((catalog.get(kind, &name)?, name)))
         };
-        let mut of_roles = BTreeMap::new();
+        let mut permissions_by_roles = BTreeMap::new();
         for (user, name) in current(Kind::User, users) {
-            next.add_user(&name, user, &mut of_roles);
+            next.add_user(&name, user, &mut permissions_by_roles);
         }
         for (token, name) in current(Kind::Token, tokens) {
-            let used = self.passes.get(&name).map(|pass| pass.used.clone());
-            next.add_token(&name, token, &next.roles.clone(), used.unwrap_or_default());
+            let last_use = self.passes.get(&name).map(|cached| cached.used.clone());
+            next.add_token(
+                &name,
+                token,
+                &next.roles.clone(),
+                last_use.unwrap_or_default(),
+            );
         }
         for (session, name) in current(Kind::Session, sessions) {
             next.add_session(&name, session);
@@ -194,27 +205,33 @@ impl DirectorySnapshot {
         for (kind, names) in [(Kind::Role, roles), (Kind::Site, sites)] {
             for name in names {
                 let resource = self.source.get(kind, name);
-                self.roles
-                    .put(kind, name, resource.map(|one| one.as_ref().clone()));
+                self.roles.put(
+                    kind,
+                    name,
+                    resource.map(|resource| resource.as_ref().clone()),
+                );
             }
         }
         for name in groups {
             let resource = self.source.dynamic_groups().get(name);
-            self.roles
-                .put(Kind::Group, name, resource.map(|one| one.as_ref().clone()));
+            self.roles.put(
+                Kind::Group,
+                name,
+                resource.map(|resource| resource.as_ref().clone()),
+            );
         }
     }
 
     /// Removes what these users, tokens and sessions of an earlier catalog have added.
     fn remove_entries(
         &mut self,
-        earlier: &Catalog,
+        previous: &Catalog,
         [users, tokens, sessions]: [&BTreeSet<Name>; 3],
     ) {
         let mut secrets = Vec::new();
         for name in users {
             self.people.set(name, None);
-            if let Some(identity) = earlier
+            if let Some(identity) = previous
                 .get(Kind::User, name)
                 .and_then(|user| User::from_resource(user).identity)
                 && self
@@ -225,25 +242,28 @@ impl DirectorySnapshot {
                 self.identities.set(&identity, None);
             }
         }
+
         for name in tokens {
             self.passes.set(name, None);
             secrets.extend(
-                earlier
+                previous
                     .get(Kind::Token, name)
                     .and_then(|token| Token::from_resource(token)?.secret),
             );
         }
-        for visit in sessions
+
+        for cached in sessions
             .iter()
             .filter_map(|name| self.visits.set(name, None))
         {
             secrets.extend(
-                [&visit.session.previous, &visit.session.secret]
+                [&cached.session.previous, &cached.session.secret]
                     .into_iter()
                     .flatten()
                     .cloned(),
             );
         }
+
         for hash in secrets.iter().filter_map(|secret| parse_hex_digest(secret)) {
             self.proofs.set(&hash, None);
         }
@@ -254,94 +274,105 @@ impl DirectorySnapshot {
         &mut self,
         name: &Name,
         resource: &Resource,
-        of_roles: &mut BTreeMap<Vec<Name>, Arc<Permissions>>,
+        permissions_by_roles: &mut BTreeMap<Vec<Name>, Arc<Permissions>>,
     ) {
         let user = User::from_resource(resource);
-        let rights = of_roles
+        let permissions = permissions_by_roles
             .entry(user.roles)
             .or_insert_with_key(|roles| Arc::new(Permissions::from_roles(&self.roles, roles)));
-        let person = CachedUser {
-            rights: Arc::clone(rights),
+        let cached = CachedUser {
+            rights: Arc::clone(permissions),
             password: user.password.map(Arc::from),
             is_signed_on: user.identity.is_some(),
         };
+
         if let Some(identity) = user.identity {
             self.identities
                 .set(&identity, Some((name.clone(), user.is_disabled)));
         }
-        self.people.set(name, (!user.is_disabled).then_some(person));
+        self.people.set(name, (!user.is_disabled).then_some(cached));
     }
 
-    fn add_token(&mut self, name: &Name, resource: &Resource, roles: &Catalog, used: LastUse) {
+    fn add_token(&mut self, name: &Name, resource: &Resource, roles: &Catalog, last_use: LastUse) {
         let Some(token) = Token::from_resource(resource) else {
             return;
         };
         let Some(owner) = self.people.get(&token.user) else {
             return;
         };
-        let mut rights = Arc::clone(&owner.rights);
+
+        let mut permissions = Arc::clone(&owner.rights);
         if !token.roles.is_empty() {
             let scope = Permissions::from_roles(roles, &token.roles);
-            rights = Arc::new(rights.as_ref().clone().intersection(scope));
+            permissions = Arc::new(permissions.as_ref().clone().intersection(scope));
         }
         if let Some(devices) = &token.devices {
             // Fail closed if the query no longer parses.
             let scope = roles.selector(devices);
             let scope = scope.map_or_else(
                 |_| Permissions::none(),
-                |only| Permissions::all().scoped_to(&only),
+                |selector| Permissions::all().scoped_to(&selector),
             );
-            rights = Arc::new(rights.as_ref().clone().intersection(scope));
+            permissions = Arc::new(permissions.as_ref().clone().intersection(scope));
         }
+
         let principal = Principal {
             name: Arc::from(format!("token:{name}")),
             by: AuthMethod::Token(name.clone()),
-            rights,
+            rights: permissions,
         };
-        let pass = Arc::new(CachedToken {
+        let cached = Arc::new(CachedToken {
             principal,
             expires_at: token.expires_at,
-            used,
+            used: last_use,
             signing_key: token
                 .signing_key
                 .filter(|_| token.is_for_aws)
                 .map(String::into_boxed_str),
         });
+
         if let Some(hash) = token.secret.as_deref().and_then(parse_hex_digest) {
             self.proofs
-                .set(&hash, Some(CachedCredential::Token(Arc::clone(&pass))));
+                .set(&hash, Some(CachedCredential::Token(Arc::clone(&cached))));
         }
-        self.passes.set(name, Some(pass));
+        self.passes.set(name, Some(cached));
     }
 
     fn add_session(&mut self, name: &Name, resource: &Resource) {
         let Some(session) = Session::from_resource(resource) else {
             return;
         };
-        let Some(person) = self.people.get(&session.user) else {
+        let Some(user) = self.people.get(&session.user) else {
             return;
         };
+
         let secrets = [(&session.previous, true), (&session.secret, false)];
         let secrets =
             secrets.map(|(text, is_old)| (text.as_deref().and_then(parse_hex_digest), is_old));
-        let visit = Arc::new(CachedSession {
+        let cached = Arc::new(CachedSession {
             principal: Principal {
                 name: Arc::from(session.user.as_str()),
                 by: AuthMethod::Session(name.clone()),
-                rights: Arc::clone(&person.rights),
+                rights: Arc::clone(&user.rights),
             },
             session,
             since: resource.changed_at,
             revision: resource.revision,
         });
+
         for (hash, is_old) in secrets {
             if let Some(hash) = hash {
-                let visit = Arc::clone(&visit);
-                self.proofs
-                    .set(&hash, Some(CachedCredential::Session { visit, is_old }));
+                let cached = Arc::clone(&cached);
+                self.proofs.set(
+                    &hash,
+                    Some(CachedCredential::Session {
+                        visit: cached,
+                        is_old,
+                    }),
+                );
             }
         }
-        self.visits.set(name, Some(visit));
+        self.visits.set(name, Some(cached));
     }
 }
 
@@ -382,8 +413,8 @@ impl Directory {
     pub(super) fn refresh(&self, revision: u64, read: impl Fn(&mut dyn FnMut(&Catalog))) {
         let mut snapshot = Catalog::default();
         read(&mut |catalog| snapshot = catalog.clone());
-        if let Some(known) = self.snapshot().updated(&snapshot) {
-            *self.known.write() = Arc::new(known);
+        if let Some(updated) = self.snapshot().updated(&snapshot) {
+            *self.known.write() = Arc::new(updated);
             self.changes.send_modify(|changes| *changes += 1);
         }
         self.revision.send_replace(revision);
@@ -391,8 +422,8 @@ impl Directory {
 
     /// Waits, with a timeout, until the cache reflects `revision`.
     pub(super) async fn wait_for_revision(&self, revision: u64) {
-        let mut known = self.revision.subscribe();
-        let is_known = known.wait_for(|known| *known >= revision);
-        drop(timeout(REFRESH_TIMEOUT, is_known).await);
+        let mut current = self.revision.subscribe();
+        let caught_up = current.wait_for(|current| *current >= revision);
+        drop(timeout(REFRESH_TIMEOUT, caught_up).await);
     }
 }

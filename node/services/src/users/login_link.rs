@@ -22,13 +22,13 @@ const LINK_TTL: Duration = Duration::from_hours(1);
 const SEPARATOR: char = '~';
 
 /// The code of a link for the first user, on the node that runs in this data folder.
-pub fn login_code(data: &Path, now: Timestamp) -> io::Result<String> {
-    let key = fs::read_to_string(data.join(KEY_FILE))?;
+pub fn login_code(data_dir: &Path, now: Timestamp) -> io::Result<String> {
+    let key = fs::read_to_string(data_dir.join(KEY_FILE))?;
     Ok(sign(&hash_secret(key.trim()), ADMIN, now + LINK_TTL))
 }
 
-fn sign(key: &Digest, user: &str, end: Timestamp) -> String {
-    let claim = format!("{user}{SEPARATOR}{}", end.millis());
+fn sign(key: &Digest, user: &str, expires_at: Timestamp) -> String {
+    let claim = format!("{user}{SEPARATOR}{}", expires_at.millis());
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), claim.as_bytes());
     format!("{claim}{SEPARATOR}{}", URL_SAFE_NO_PAD.encode(tag))
 }
@@ -36,14 +36,12 @@ fn sign(key: &Digest, user: &str, end: Timestamp) -> String {
 /// Verifies the signature and returns the user and the expiry time.
 fn verify(key: &Digest, code: &str) -> Option<(Name, Timestamp)> {
     let (claim, tag) = code.rsplit_once(SEPARATOR)?;
-    let (key, tag) = (
-        hmac::Key::new(hmac::HMAC_SHA256, key),
-        URL_SAFE_NO_PAD.decode(tag).ok()?,
-    );
+    let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+    let tag = URL_SAFE_NO_PAD.decode(tag).ok()?;
     hmac::verify(&key, claim.as_bytes(), &tag).ok()?;
-    let (user, end) = claim.split_once(SEPARATOR)?;
-    let end = Timestamp::from_millis(end.parse().ok()?);
-    Some((Name::parse(user).ok()?, end))
+    let (user, expires_at) = claim.split_once(SEPARATOR)?;
+    let expires_at = Timestamp::from_millis(expires_at.parse().ok()?);
+    Some((Name::parse(user).ok()?, expires_at))
 }
 
 /// Redeemed links that have not expired yet.
@@ -53,15 +51,16 @@ pub(super) struct UsedLinks(Mutex<BTreeMap<Timestamp, Vec<Name>>>);
 impl UsedLinks {
     /// Consumes a single-use code and returns its user.
     fn redeem(&self, key: &Digest, code: &str, now: Timestamp) -> Result<Name, &'static str> {
-        let (user, end) = verify(key, code).ok_or(
+        let (user, expires_at) = verify(key, code).ok_or(
             "this link is truncated, or comes from another node or from an earlier start of this one",
         )?;
-        if end <= now {
+        if expires_at <= now {
             return Err("this link is more than an hour old");
         }
+
         let mut redeemed = self.0.lock();
-        redeemed.retain(|end, _| *end > now);
-        let users = redeemed.entry(end).or_default();
+        redeemed.retain(|expires_at, _| *expires_at > now);
+        let users = redeemed.entry(expires_at).or_default();
         if users.contains(&user) {
             return Err("this link was used already");
         }
@@ -75,23 +74,25 @@ impl UserService {
         &self,
         login: LinkLogin,
     ) -> Result<NewSession, AuthenticationError> {
-        let unproven = |why| {
-            AuthenticationError::Unauthenticated(format!("{why}: log in with a password").into())
+        let unauthenticated = |reason| {
+            AuthenticationError::Unauthenticated(format!("{reason}: log in with a password").into())
         };
         let code = login.code.reveal();
+
         // Check before consuming the link: a new cluster may not have its first user yet.
         if let Some((user, _)) = verify(&self.key, code) {
             let latest = self.records.catch_up().await?;
             self.directory.wait_for_revision(latest).await;
-            let known = self.directory.snapshot();
-            let person = known.people.get(&user);
-            if person.is_none_or(|person| person.password.is_none()) {
-                return Err(unproven("the user of this link cannot log in"));
+            let snapshot = self.directory.snapshot();
+            let cached_user = snapshot.people.get(&user);
+            if cached_user.is_none_or(|cached_user| cached_user.password.is_none()) {
+                return Err(unauthenticated("the user of this link cannot log in"));
             }
         }
+
         let user = self.used_links.redeem(&self.key, code, self.clock.wall());
         self.open_session(
-            user.map_err(unproven)?,
+            user.map_err(unauthenticated)?,
             login.address,
             login.agent.as_deref(),
         )

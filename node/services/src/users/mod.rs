@@ -109,9 +109,10 @@ impl UserService {
         freshness: &Arc<Freshness>,
     ) -> Self {
         let (key, key_file) = create_local_admin_token(&settings.data_dir);
-        let records = Arc::clone(&catalog.store) as Arc<dyn CatalogAccess>;
-        let (checks, clock) = (Arc::clone(&catalog.checks), Arc::clone(&catalog.clock));
-        Self::start(records, checks, clock, (&key, key_file))
+        let catalog_access = Arc::clone(&catalog.store) as Arc<dyn CatalogAccess>;
+        let passwords = Arc::clone(&catalog.checks);
+        let clock = Arc::clone(&catalog.clock);
+        Self::start(catalog_access, passwords, clock, (&key, key_file))
             .with_vault(Arc::clone(&catalog.store) as Arc<dyn Vault>)
             .with_freshness(freshness)
             .with_provider(settings.oidc.clone().map(Oidc::new))
@@ -120,40 +121,46 @@ impl UserService {
     /// Starts watching the catalog. `key` is the local admin token, which has all permissions and
     /// is stored in `key_file`.
     pub fn start(
-        records: Arc<dyn CatalogAccess>,
-        checks: Arc<PasswordChecker>,
+        catalog: Arc<dyn CatalogAccess>,
+        passwords: Arc<PasswordChecker>,
         clock: Arc<dyn Clock>,
         (key, key_file): (&str, PathBuf),
     ) -> Self {
         let directory = Arc::new(Directory::default());
-        let mut heard = records.watch();
+        let mut revision_watch = catalog.watch();
         let refresh = {
-            let (records, directory) = (Arc::clone(&records), Arc::clone(&directory));
-            move |revision| directory.refresh(revision, |read| records.read(read))
+            let catalog = Arc::clone(&catalog);
+            let directory = Arc::clone(&directory);
+            move |revision| directory.refresh(revision, |read| catalog.read(read))
         };
-        refresh(*heard.borrow_and_update());
-        let task = Task::new("user_reload").on(heard.clone()).delayed();
-        let reload = task.spawn((heard, refresh), |(heard, refresh)| {
-            let (revision, refresh) = (*heard.borrow(), refresh.clone());
+        refresh(*revision_watch.borrow_and_update());
+
+        let task = Task::new("user_reload")
+            .on(revision_watch.clone())
+            .delayed();
+        let reload = task.spawn((revision_watch, refresh), |(revision_watch, refresh)| {
+            let revision = *revision_watch.borrow();
+            let refresh = refresh.clone();
             Box::pin(async move {
                 // A refresh can be slow with thousands of users.
                 tokio::task::spawn_blocking(move || refresh(revision)).await?;
                 Ok(Next::Scheduled)
             })
         });
-        let tasks = [reload, token_usage::spawn(&records, &directory)];
-        let of_here = |rights| Principal {
+        let tasks = [reload, token_usage::spawn(&catalog, &directory)];
+
+        let local_principal = |permissions| Principal {
             name: Arc::from(LOCAL_PRINCIPAL),
             by: AuthMethod::Local,
-            rights: Arc::new(rights),
+            rights: Arc::new(permissions),
         };
         Self {
-            records,
-            checks,
+            records: catalog,
+            checks: passwords,
             clock,
             directory,
-            local: of_here(Permissions::local_anonymous()),
-            owner: of_here(Permissions::all()),
+            local: local_principal(Permissions::local_anonymous()),
+            owner: local_principal(Permissions::all()),
             key: hash_secret(key),
             key_file,
             used_links: UsedLinks::default(),

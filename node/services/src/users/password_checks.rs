@@ -56,19 +56,20 @@ impl PasswordChecker {
         account: &str,
         hash: Option<&str>,
         password: Vec<u8>,
-        from: IpAddr,
+        address: IpAddr,
     ) -> Result<(), PasswordError> {
-        let guesser = LoginKey::new(account, from);
-        self.check_throttle(&guesser)?;
+        let login_key = LoginKey::new(account, address);
+        self.check_throttle(&login_key)?;
         // Recheck the throttle: other attempts may have failed while this one was queued.
-        let right = self
+        let is_correct = self
             .hashes
-            .verify(hash, password, || self.check_throttle(&guesser));
-        if right.await? {
-            self.delays.lock().record_success(&guesser);
+            .verify(hash, password, || self.check_throttle(&login_key));
+        if is_correct.await? {
+            self.delays.lock().record_success(&login_key);
             return Ok(());
         }
-        let delay = self.delays.lock().record_failure(guesser, self.now());
+
+        let delay = self.delays.lock().record_failure(login_key, self.now());
         tokio::time::sleep(delay).await;
         Err(PasswordError::Wrong)
     }
@@ -81,12 +82,12 @@ impl PasswordChecker {
         Tick::from_millis(0) + self.started.elapsed()
     }
 
-    fn check_throttle(&self, guesser: &LoginKey) -> Result<(), PasswordError> {
-        let left = self.delays.lock().remaining_delay(guesser, self.now());
-        if left.is_zero() {
+    fn check_throttle(&self, login_key: &LoginKey) -> Result<(), PasswordError> {
+        let remaining = self.delays.lock().remaining_delay(login_key, self.now());
+        if remaining.is_zero() {
             return Ok(());
         }
-        Err(PasswordError::Throttled(left))
+        Err(PasswordError::Throttled(remaining))
     }
 }
 

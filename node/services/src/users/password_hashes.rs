@@ -38,42 +38,43 @@ impl HashPool {
     /// just before hashing and can abort it.
     pub(crate) async fn verify<E: From<Busy>>(
         &self,
-        known: Option<&str>,
+        stored_hash: Option<&str>,
         password: Vec<u8>,
-        is_late: impl FnOnce() -> Result<(), E>,
+        precondition: impl FnOnce() -> Result<(), E>,
     ) -> Result<bool, E> {
-        let known = known.map(str::to_owned);
+        let stored_hash = stored_hash.map(str::to_owned);
         let check = move || {
-            let Some(known) = known else {
+            let Some(stored_hash) = stored_hash else {
                 drop(black_box(hash(&password)));
                 return false;
             };
-            verify(&known, &password)
+            verify(&stored_hash, &password)
         };
-        self.run_with_permit(is_late, check).await
+        self.run_with_permit(precondition, check).await
     }
 
     /// The hash of a new password, in PHC form.
     pub(crate) async fn hash(&self, password: Vec<u8>) -> Result<String, Busy> {
-        let made = self.run_with_permit(|| Ok::<_, Busy>(()), move || hash(&password).ok());
-        made.await?.ok_or(Busy)
+        let result = self.run_with_permit(|| Ok::<_, Busy>(()), move || hash(&password).ok());
+        result.await?.ok_or(Busy)
     }
 
     async fn run_with_permit<T: Send + Default + 'static, E: From<Busy>>(
         &self,
-        is_late: impl FnOnce() -> Result<(), E>,
+        precondition: impl FnOnce() -> Result<(), E>,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, E> {
-        let place = Arc::clone(&self.waiting).try_acquire_owned();
-        let place = place.map_err(|_full| Busy)?;
-        let turn = self.turns.acquire(QUEUE_TIMEOUT).await.ok_or(Busy)?;
-        is_late()?;
+        let queue_slot = Arc::clone(&self.waiting).try_acquire_owned();
+        let queue_slot = queue_slot.map_err(|_full| Busy)?;
+        let permit = self.turns.acquire(QUEUE_TIMEOUT).await.ok_or(Busy)?;
+        precondition()?;
+
         // Hold the permits until the work finishes, even if the caller cancels.
-        let done = tokio::task::spawn_blocking(move || {
-            let done = work();
-            drop((turn, place));
-            done
+        let result = tokio::task::spawn_blocking(move || {
+            let result = work();
+            drop((permit, queue_slot));
+            result
         });
-        Ok(done.await.unwrap_or_default())
+        Ok(result.await.unwrap_or_default())
     }
 }

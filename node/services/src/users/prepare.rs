@@ -18,21 +18,23 @@ use crate::catalog::{PreparedChange, Refused};
 
 /// Returns the change in storable form, with the generated secret, if any.
 pub async fn prepare_change(
-    checks: &PasswordChecker,
-    records: &dyn CatalogAccess,
+    passwords: &PasswordChecker,
+    catalog: &dyn CatalogAccess,
     now: Timestamp,
     mut change: Change,
 ) -> Result<PreparedChange, Refused> {
-    let (kind, name) = (change.kind, change.name.clone());
+    let kind = change.kind;
+    let name = change.name.clone();
     let mut secret = None;
+
     if let Verb::Create(spec) | Verb::Replace(spec) | Verb::Merge(spec) | Verb::Found(spec) =
         &mut change.verb
-        && let Ok(mut said) = members(spec)
+        && let Ok(mut fields) = members(spec)
     {
-        check_credentials((kind, &name), &said, now).map_err(Refused::Rejected)?;
+        check_credentials((kind, &name), &fields, now).map_err(Refused::Rejected)?;
         match kind {
-            Kind::User => hash_password(checks, records, &name, &mut said).await?,
-            Kind::Token => secret = generate_token_secret(records, &name, &mut said),
+            Kind::User => hash_password(passwords, catalog, &name, &mut fields).await?,
+            Kind::Token => secret = generate_token_secret(catalog, &name, &mut fields),
             Kind::Site
             | Kind::Sink
             | Kind::Rule
@@ -55,9 +57,10 @@ pub async fn prepare_change(
             | Kind::Command
             | Kind::Rollout => {},
         }
+
         if kind == Kind::User || secret.is_some() {
             spec.clear();
-            write_value(spec, &Json::Object(said));
+            write_value(spec, &Json::Object(fields));
         }
     }
     Ok(PreparedChange { change, secret })
@@ -65,31 +68,33 @@ pub async fn prepare_change(
 
 /// Applies `of` to a stored resource.
 pub(super) fn read_stored<T>(
-    records: &(impl CatalogAccess + ?Sized),
+    catalog_access: &(impl CatalogAccess + ?Sized),
     kind: Kind,
     name: &Name,
-    of: impl Fn(&Resource) -> T,
+    parse: impl Fn(&Resource) -> T,
 ) -> Option<T> {
-    let mut found = None;
-    records.read(&mut |catalog| found = catalog.get(kind, name).map(|one| of(one)));
-    found
+    let mut parsed = None;
+    catalog_access
+        .read(&mut |catalog| parsed = catalog.get(kind, name).map(|resource| parse(resource)));
+    parsed
 }
 
 async fn hash_password(
-    checks: &PasswordChecker,
-    records: &dyn CatalogAccess,
+    passwords: &PasswordChecker,
+    catalog: &dyn CatalogAccess,
     name: &Name,
-    said: &mut JsonObject,
+    fields: &mut JsonObject,
 ) -> Result<(), Refused> {
-    let Some(plain) = said.get("password").and_then(Json::as_str) else {
+    let Some(plaintext) = fields.get("password").and_then(Json::as_str) else {
         return Ok(());
     };
-    if plain == REDACTED_SECRET || plain.starts_with(HASH_PREFIX) {
+    if plaintext == REDACTED_SECRET || plaintext.starts_with(HASH_PREFIX) {
         return Ok(());
     }
-    let plain = plain.as_bytes().to_vec();
+    let plaintext = plaintext.as_bytes().to_vec();
+
     // Setting the same password is a no-op, so sessions survive.
-    let current = read_stored(records, Kind::User, name, |user| {
+    let current = read_stored(catalog, Kind::User, name, |user| {
         User::from_resource(user).password
     })
     .flatten();
@@ -97,36 +102,39 @@ async fn hash_password(
     let is_same = match &current {
         None => false,
         Some(current) => {
-            let same = checks
-                .hashes()
-                .verify::<Busy>(Some(current), plain.clone(), || Ok(()));
-            same.await.map_err(busy)?
+            let verification =
+                passwords
+                    .hashes()
+                    .verify::<Busy>(Some(current), plaintext.clone(), || Ok(()));
+            verification.await.map_err(busy)?
         },
     };
+
     let next = if is_same {
         REDACTED_SECRET.to_owned()
     } else {
-        checks.hashes().hash(plain).await.map_err(busy)?
+        passwords.hashes().hash(plaintext).await.map_err(busy)?
     };
-    said.insert("password", Json::Text(next.into()));
+    fields.insert("password", Json::Text(next.into()));
     Ok(())
 }
 
 /// Generates a secret if the token is new or the change sets its secret to null.
 fn generate_token_secret(
-    records: &dyn CatalogAccess,
+    catalog: &dyn CatalogAccess,
     name: &Name,
-    said: &mut JsonObject,
+    fields: &mut JsonObject,
 ) -> Option<Secret> {
-    let has_one = || {
-        let token = read_stored(records, Kind::Token, name, Token::from_resource).flatten();
+    let has_secret = || {
+        let token = read_stored(catalog, Kind::Token, name, Token::from_resource).flatten();
         token.is_some_and(|token| token.secret.is_some())
     };
-    if said.get("secret") != Some(&Json::Null) && has_one() {
+    if fields.get("secret") != Some(&Json::Null) && has_secret() {
         return None;
     }
+
     let secret = new_secret(Purpose::Token);
-    said.insert(
+    fields.insert(
         "secret",
         Json::Text(hex::encode(hash_secret(&secret)).into()),
     );

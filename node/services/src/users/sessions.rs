@@ -57,16 +57,17 @@ impl Gatekeeper for UserService {
                 return Ok(self.owner.clone());
             },
             Some(Purpose::Machine) => {
-                let why = "this key belongs to another node, or to an earlier start of this one";
-                return Err(unauthenticated(why));
+                let reason = "this key belongs to another node, or to an earlier start of this one";
+                return Err(unauthenticated(reason));
             },
             Some(Purpose::Token) => {},
             Some(Purpose::Session) | None => {
                 return Err(unauthenticated("this is not a valid token"));
             },
         }
+
         match self.directory.snapshot().find_by_secret(secret) {
-            Some(CachedCredential::Token(pass)) => self.use_token(pass),
+            Some(CachedCredential::Token(token)) => self.use_token(token),
             Some(CachedCredential::Session { .. }) | None => {
                 Err(unauthenticated("there is no such token"))
             },
@@ -78,30 +79,34 @@ impl Gatekeeper for UserService {
     }
 
     fn session(&self, secret: &str) -> Result<Session, AuthenticationError> {
-        let known = self.directory.snapshot();
-        let Some(CachedCredential::Session { visit, is_old }) = known.find_by_secret(secret) else {
+        let snapshot = self.directory.snapshot();
+        let Some(CachedCredential::Session {
+            visit: cached,
+            is_old,
+        }) = snapshot.find_by_secret(secret)
+        else {
             return Err(unauthenticated("the session has ended: log in again"));
         };
-        let age = self.clock.wall().since(visit.since);
+        let age = self.clock.wall().since(cached.since);
         if *is_old && age > ROTATION_GRACE_PERIOD {
             return Err(unauthenticated("the session's secret has changed"));
         }
-        self.check_expiry(&visit.principal, Some(visit.session.ends_at))?;
-        Ok(to_session(visit, !is_old && age > ROTATE_AFTER))
+        self.check_expiry(&cached.principal, Some(cached.session.ends_at))?;
+        Ok(to_session(cached, !is_old && age > ROTATE_AFTER))
     }
 
     fn revalidate(&self, principal: &Principal) -> Result<Principal, AuthenticationError> {
-        let known = self.directory.snapshot();
+        let snapshot = self.directory.snapshot();
         match &principal.by {
             AuthMethod::Local | AuthMethod::Certificate(_) | AuthMethod::Anonymous => {
                 Ok(principal.clone())
             },
-            AuthMethod::Token(name) => match known.passes.get(name) {
-                Some(pass) => self.use_token(pass),
+            AuthMethod::Token(name) => match snapshot.passes.get(name) {
+                Some(token) => self.use_token(token),
                 None => Err(unauthenticated("the token was revoked")),
             },
-            AuthMethod::Session(name) => match known.visits.get(name) {
-                Some(visit) => self.check_expiry(&visit.principal, Some(visit.session.ends_at)),
+            AuthMethod::Session(name) => match snapshot.visits.get(name) {
+                Some(cached) => self.check_expiry(&cached.principal, Some(cached.session.ends_at)),
                 None => Err(unauthenticated("the session has ended: log in again")),
             },
         }
@@ -134,22 +139,25 @@ impl Gatekeeper for UserService {
             self.catch_up().await?;
             let user = Name::parse(&login.name).ok();
             let user = user.filter(|user| self.directory.snapshot().people.get(user).is_some());
-            let password = user.as_ref().and_then(|user| self.password_of(user));
+            let password_hash = user.as_ref().and_then(|user| self.password_of(user));
             self.check_password(&login.name, login.password, login.address)
                 .await?;
+
             let user = user.ok_or_else(|| unauthenticated("the name or the password is wrong"))?;
-            let new = self.open_session(user.clone(), login.address, login.agent.as_deref());
-            let new = new.await?;
+            let new_session =
+                self.open_session(user.clone(), login.address, login.agent.as_deref());
+            let new_session = new_session.await?;
+
             // A password change ends all sessions, but misses one that is created concurrently with
             // the old password.
             self.catch_up().await?;
-            if self.password_of(&user) != password {
-                if let AuthMethod::Session(id) = &new.session.principal.by {
+            if self.password_of(&user) != password_hash {
+                if let AuthMethod::Session(id) = &new_session.session.principal.by {
                     self.end_session(id).await?;
                 }
                 return Err(unauthenticated("the password was changed meanwhile"));
             }
-            Ok(new)
+            Ok(new_session)
         })
     }
 
@@ -184,84 +192,93 @@ impl Gatekeeper for UserService {
     ) -> BoxFuture<'a, Result<NewSession, AuthenticationError>> {
         Box::pin(async move {
             self.session(secret)?;
-            let known = self.directory.snapshot();
+            let snapshot = self.directory.snapshot();
             let Some(CachedCredential::Session {
-                visit,
+                visit: cached,
                 is_old: false,
-            }) = known.find_by_secret(secret)
+            }) = snapshot.find_by_secret(secret)
             else {
                 return Err(unauthenticated("the session's secret has changed"));
             };
-            let AuthMethod::Session(name) = &visit.principal.by else {
+            let AuthMethod::Session(name) = &cached.principal.by else {
                 return Err(unauthenticated("there is no such session"));
             };
-            let session = visit.session.clone();
-            self.store_session(name.clone(), session, Some(visit.revision))
+
+            let session = cached.session.clone();
+            self.store_session(name.clone(), session, Some(cached.revision))
                 .await
         })
     }
 
     fn sessions(&self, user: Option<&str>) -> Vec<SessionView> {
-        let (known, now) = (self.directory.snapshot(), self.clock.wall());
-        let visits = known.visits.iter().filter(|(_, visit)| {
-            user.is_none_or(|user| visit.session.user.as_str() == user)
-                && now < visit.session.ends_at
+        let snapshot = self.directory.snapshot();
+        let now = self.clock.wall();
+        let sessions = snapshot.visits.iter().filter(|(_, cached)| {
+            user.is_none_or(|user| cached.session.user.as_str() == user)
+                && now < cached.session.ends_at
         });
-        visits
-            .map(|(id, visit)| SessionView {
+        sessions
+            .map(|(id, cached)| SessionView {
                 id: id.clone(),
-                user: visit.session.user.clone(),
-                address: visit.session.address,
-                agent: visit.session.agent.clone(),
-                made_at: visit.session.made_at,
-                ends_at: visit.session.ends_at,
+                user: cached.session.user.clone(),
+                address: cached.session.address,
+                agent: cached.session.agent.clone(),
+                made_at: cached.session.made_at,
+                ends_at: cached.session.ends_at,
             })
             .collect()
     }
 
     fn end_session<'a>(&'a self, id: &'a Name) -> BoxFuture<'a, Result<bool, AuthenticationError>> {
         Box::pin(async move {
-            let ended = self.change(change(Kind::Session, id, Verb::Delete, id.as_str()));
-            match ended.await {
+            let deletion = self.change(change(Kind::Session, id, Verb::Delete, id.as_str()));
+            match deletion.await {
                 Ok(_) => Ok(true),
                 Err(Refused::Rejected(ChangeError::NotFound(..))) => Ok(false),
-                Err(refused) => Err(refused.into()),
+                Err(error) => Err(error.into()),
             }
         })
     }
 
     fn change_password(
         &self,
-        asked: PasswordChange,
+        request: PasswordChange,
     ) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(async move {
-            let known = self.directory.snapshot();
-            let AuthMethod::Session(id) = &asked.principal.by else {
+            let snapshot = self.directory.snapshot();
+            let AuthMethod::Session(id) = &request.principal.by else {
                 return Err(unauthenticated(
                     "only a logged-in user can change their own password",
                 ));
             };
-            let visit = known.visits.get(id);
-            let visit =
-                visit.ok_or_else(|| unauthenticated("the session has ended: log in again"))?;
-            let user = &visit.session.user;
-            self.check_password(user.as_str(), asked.present, asked.address)
+            let cached = snapshot.visits.get(id);
+            let cached =
+                cached.ok_or_else(|| unauthenticated("the session has ended: log in again"))?;
+            let user = &cached.session.user;
+
+            self.check_password(user.as_str(), request.present, request.address)
                 .await?;
-            let next = asked.next.reveal();
-            password::check(user.as_str(), next).map_err(|weak| {
+            let new_password = request.next.reveal();
+            password::check(user.as_str(), new_password).map_err(|error| {
                 AuthenticationError::Invalid(InvalidField {
                     pointer: "/next".to_owned(),
-                    detail: weak.to_string(),
+                    detail: error.to_string(),
                 })
             })?;
-            let hash = self.checks.hashes().hash(next.as_bytes().to_vec()).await;
+
+            let hash = self
+                .checks
+                .hashes()
+                .hash(new_password.as_bytes().to_vec())
+                .await;
             let hash = hash.map_err(|_busy| AuthenticationError::Throttled(BUSY_RETRY_AFTER))?;
             let patch = Verb::Merge(format!(r#"{{"password":"{hash}"}}"#));
             self.change(change(Kind::User, user, patch, user.as_str()))
                 .await?;
+
             // The password change deleted all sessions. Restore this one.
-            let same = Verb::Create(visit.session.spec());
-            self.change(change(Kind::Session, id, same, user.as_str()))
+            let restore = Verb::Create(cached.session.spec());
+            self.change(change(Kind::Session, id, restore, user.as_str()))
                 .await?;
             Ok(())
         })
@@ -270,46 +287,49 @@ impl Gatekeeper for UserService {
 
 impl UserService {
     /// Checks expiry and records the use of a token by a request or an open stream.
-    fn use_token(&self, pass: &CachedToken) -> Result<Principal, AuthenticationError> {
-        let principal = self.check_expiry(&pass.principal, pass.expires_at)?;
-        pass.used.record(self.clock.wall());
+    fn use_token(&self, token: &CachedToken) -> Result<Principal, AuthenticationError> {
+        let principal = self.check_expiry(&token.principal, token.expires_at)?;
+        token.used.record(self.clock.wall());
         Ok(principal)
     }
 
     pub(super) fn check_expiry(
         &self,
         principal: &Principal,
-        end: Option<Timestamp>,
+        expires_at: Option<Timestamp>,
     ) -> Result<Principal, AuthenticationError> {
-        match end {
-            Some(end) if end <= self.clock.wall() => Err(AuthenticationError::Unauthenticated(
-                format!("it expired at {}", end.rfc3339()).into(),
-            )),
+        match expires_at {
+            Some(expires_at) if expires_at <= self.clock.wall() => {
+                Err(AuthenticationError::Unauthenticated(
+                    format!("it expired at {}", expires_at.rfc3339()).into(),
+                ))
+            },
             Some(_) | None => Ok(principal.clone()),
         }
     }
 
     fn password_of(&self, user: &Name) -> Option<Arc<str>> {
-        let known = self.directory.snapshot();
-        known.people.get(user)?.password.clone()
+        let snapshot = self.directory.snapshot();
+        snapshot.people.get(user)?.password.clone()
     }
 
     async fn check_password(
         &self,
         user: &str,
         password: Secret,
-        from: IpAddr,
+        address: IpAddr,
     ) -> Result<(), AuthenticationError> {
-        let known = self.directory.snapshot();
-        let person = Name::parse(user).ok();
-        let person = person.and_then(|user| known.people.get(&user));
-        let hash = person.and_then(|person| person.password.as_deref());
+        let snapshot = self.directory.snapshot();
+        let cached_user = Name::parse(user).ok();
+        let cached_user = cached_user.and_then(|user| snapshot.people.get(&user));
+        let hash = cached_user.and_then(|cached_user| cached_user.password.as_deref());
+
         let password = password.reveal().as_bytes().to_vec();
-        let checked = self.checks.check(user, hash, password, from).await;
-        checked.map_err(|refused| match refused {
+        let result = self.checks.check(user, hash, password, address).await;
+        result.map_err(|error| match error {
             PasswordError::Wrong => unauthenticated("the name or the password is wrong"),
             PasswordError::Busy => AuthenticationError::Throttled(BUSY_RETRY_AFTER),
-            PasswordError::Throttled(left) => AuthenticationError::Throttled(left),
+            PasswordError::Throttled(remaining) => AuthenticationError::Throttled(remaining),
         })
     }
 
@@ -318,19 +338,20 @@ impl UserService {
         &self,
         user: Name,
         address: IpAddr,
-        agent: Option<&str>,
+        user_agent: Option<&str>,
     ) -> Result<NewSession, AuthenticationError> {
         let now = self.clock.wall();
-        let agent = agent.unwrap_or_default().trim();
-        let agent = agent.chars().filter(|c| !c.is_control());
-        let agent: String = agent.take(AGENT_CHARACTERS_MAX).collect();
+        let user_agent = user_agent.unwrap_or_default().trim();
+        let user_agent = user_agent.chars().filter(|c| !c.is_control());
+        let user_agent: String = user_agent.take(AGENT_CHARACTERS_MAX).collect();
+
         let session = Stored {
             user,
             secret: None,
             previous: None,
             csrf: random_alphanumeric(ID_CHARACTERS),
             address: Some(address.to_canonical()),
-            agent: Some(agent).filter(|agent| !agent.trim().is_empty()),
+            agent: Some(user_agent).filter(|user_agent| !user_agent.trim().is_empty()),
             made_at: now,
             ends_at: now,
         };
@@ -350,15 +371,17 @@ impl UserService {
         let secret = new_secret(Purpose::Session);
         let now = self.clock.wall();
         session.previous = session.secret.replace(hex::encode(hash_secret(&secret)));
-        let known = self.directory.snapshot();
-        let person = known.people.get(&session.user);
-        let is_signed_on = person.is_some_and(|person| person.is_signed_on);
-        let life = if is_signed_on {
+
+        let snapshot = self.directory.snapshot();
+        let cached_user = snapshot.people.get(&session.user);
+        let uses_sso = cached_user.is_some_and(|cached_user| cached_user.is_signed_on);
+        let lifetime = if uses_sso {
             SSO_SESSION_LIFETIME_MAX
         } else {
             SESSION_LIFETIME_MAX
         };
-        session.ends_at = (now + SESSION_IDLE_TIMEOUT).min(session.made_at + life);
+        session.ends_at = (now + SESSION_IDLE_TIMEOUT).min(session.made_at + lifetime);
+
         let user = session.user.clone();
         let verb = match revision {
             None => Verb::Create(session.spec()),
@@ -367,51 +390,53 @@ impl UserService {
         let mut change = change(Kind::Session, &name, verb, user.as_str());
         change.conditions.matches = revision.map(|revision| RevisionMatch::OneOf(vec![revision]));
         let outcome: Outcome = self.change(change).await?;
-        let known = self.directory.snapshot();
-        let visit = known.visits.get(&name).cloned();
+
+        let snapshot = self.directory.snapshot();
+        let cached = snapshot.visits.get(&name).cloned();
         // The local cache may lag. Do not make the login wait for it.
-        let visit = visit.unwrap_or_else(|| {
-            let person = known.people.get(&user);
-            let rights = person.map(|person| Arc::clone(&person.rights));
+        let cached = cached.unwrap_or_else(|| {
+            let cached_user = snapshot.people.get(&user);
+            let permissions = cached_user.map(|cached_user| Arc::clone(&cached_user.rights));
             Arc::new(CachedSession {
                 principal: Principal {
                     name: Arc::from(user.as_str()),
                     by: AuthMethod::Session(name.clone()),
-                    rights: rights.unwrap_or_default(),
+                    rights: permissions.unwrap_or_default(),
                 },
                 session,
                 since: now,
                 revision: outcome.revision(),
             })
         });
+
         Ok(NewSession {
-            session: to_session(&visit, false),
+            session: to_session(&cached, false),
             secret: Secret::new(secret),
         })
     }
 }
 
-fn to_session(visit: &CachedSession, is_due: bool) -> Session {
+fn to_session(cached: &CachedSession, needs_rotation: bool) -> Session {
     Session {
-        principal: visit.principal.clone(),
-        csrf: Arc::from(visit.session.csrf.as_str()),
-        ends_at: visit.session.ends_at,
-        is_due,
+        principal: cached.principal.clone(),
+        csrf: Arc::from(cached.session.csrf.as_str()),
+        ends_at: cached.session.ends_at,
+        is_due: needs_rotation,
     }
 }
 
-pub(super) fn change(kind: Kind, name: &Name, verb: Verb, by: &str) -> Change {
+pub(super) fn change(kind: Kind, name: &Name, verb: Verb, author: &str) -> Change {
     Change {
         kind,
         name: name.clone(),
         verb,
         conditions: Conditions::default(),
-        by: by.to_owned(),
+        by: author.to_owned(),
     }
 }
 
-fn unauthenticated(why: &'static str) -> AuthenticationError {
-    AuthenticationError::Unauthenticated(why.into())
+fn unauthenticated(reason: &'static str) -> AuthenticationError {
+    AuthenticationError::Unauthenticated(reason.into())
 }
 
 fn random_alphanumeric(characters: usize) -> String {

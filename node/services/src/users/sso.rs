@@ -26,59 +26,63 @@ impl UserService {
         &self,
         callback: Callback,
     ) -> Result<NewSession, AuthenticationError> {
-        let person = self
+        let oidc_user = self
             .provider()?
             .authenticate(&callback, self.clock.wall())
             .await?;
-        let user = self.upsert_oidc_user(person).await?;
+        let user = self.upsert_oidc_user(oidc_user).await?;
         self.open_session(user, callback.address, callback.agent.as_deref())
             .await
     }
 
     /// Creates or updates the user for this identity, with its current roles.
-    async fn upsert_oidc_user(&self, mut person: OidcUser) -> Result<Name, AuthenticationError> {
-        let is_there = |role: &Name| {
-            let mut is_there = Permissions::built_in(role.as_str()).is_some();
+    async fn upsert_oidc_user(&self, mut user: OidcUser) -> Result<Name, AuthenticationError> {
+        let exists = |role: &Name| {
+            let mut exists = Permissions::built_in(role.as_str()).is_some();
             self.records.read(&mut |catalog| {
-                is_there |= catalog.get(Kind::Role, role).is_some();
+                exists |= catalog.get(Kind::Role, role).is_some();
             });
-            is_there
+            exists
         };
-        let missing: Vec<_> = person
-            .roles
-            .extract_if(.., |role| !is_there(role))
-            .collect();
+        let missing: Vec<_> = user.roles.extract_if(.., |role| !exists(role)).collect();
         for role in &missing {
             tracing::warn!(%role, "[oidc] assigns a role that does not exist: create the role or fix the configuration");
         }
-        let refused = |who: &Name, why: &'static str| {
-            let (who, why) = (who.to_string(), why.into());
-            Err(AuthenticationError::LoginForbidden { who, why })
+
+        let error = |user_name: &Name, reason: &'static str| {
+            let user_name = user_name.to_string();
+            let reason = reason.into();
+            Err(AuthenticationError::LoginForbidden {
+                who: user_name,
+                why: reason,
+            })
         };
-        if person.roles.is_empty() {
-            return refused(
-                &person.name,
+        if user.roles.is_empty() {
+            return error(
+                &user.name,
                 "the roles of your groups do not exist yet: an administrator must create them",
             );
         }
-        let known = self.directory.snapshot();
-        let identity = (person.issuer.clone(), person.subject.clone());
-        let (name, verb) = match known.identities.get(&identity) {
+
+        let snapshot = self.directory.snapshot();
+        let identity = (user.issuer.clone(), user.subject.clone());
+        let (name, verb) = match snapshot.identities.get(&identity) {
             Some((name, true)) => {
-                return refused(name, "an administrator has disabled your account");
+                return error(name, "an administrator has disabled your account");
             },
             // A rename at the provider does not create a new user.
-            Some((name, false)) => (name.clone(), Verb::Merge(person.spec())),
-            None => (person.name.clone(), Verb::Create(person.spec())),
+            Some((name, false)) => (name.clone(), Verb::Merge(user.spec())),
+            None => (user.name.clone(), Verb::Create(user.spec())),
         };
-        let by = format!("oidc:{name}");
-        match self.change(change(Kind::User, &name, verb, &by)).await {
+
+        let author = format!("oidc:{name}");
+        match self.change(change(Kind::User, &name, verb, &author)).await {
             Ok(_) => Ok(name),
-            Err(Refused::Rejected(ChangeError::Exists(..))) => refused(
+            Err(Refused::Rejected(ChangeError::Exists(..))) => error(
                 &name,
                 "another user has this name; an administrator can rename or delete that one",
             ),
-            Err(refused) => Err(refused.into()),
+            Err(error) => Err(error.into()),
         }
     }
 }
@@ -86,18 +90,19 @@ impl UserService {
 impl OidcUser {
     fn spec(&self) -> String {
         let text = |text: &str| Json::Text(text.into());
-        let mut members = JsonObject::default();
-        members.insert("issuer", text(&self.issuer));
-        members.insert("subject", text(&self.subject));
+        let mut fields = JsonObject::default();
+        fields.insert("issuer", text(&self.issuer));
+        fields.insert("subject", text(&self.subject));
         let roles = self.roles.iter().map(|role| text(role.as_str()));
-        members.insert("roles", Json::Array(roles.collect()));
+        fields.insert("roles", Json::Array(roles.collect()));
         for (name, value) in [("full_name", &self.full_name), ("email", &self.email)] {
             if let Some(value) = value {
-                members.insert(name, text(value));
+                fields.insert(name, text(value));
             }
         }
+
         let mut spec = String::new();
-        write_value(&mut spec, &Json::Object(members));
+        write_value(&mut spec, &Json::Object(fields));
         spec
     }
 }

@@ -230,11 +230,12 @@ async fn session_authenticates_until_it_expires() {
 
 #[tokio::test]
 async fn session_ends_on_user_removal_password_change_and_logout() {
-    let house = Fixture::new();
+    let fixture = Fixture::new();
     let spec = user(r#""admin""#);
     // Otherwise Anna is the last administrator, who cannot be disabled.
-    house.put(Kind::User, "ben", &spec).await.unwrap();
-    house.put(Kind::User, "anna", &spec).await.unwrap();
+    fixture.put(Kind::User, "ben", &spec).await.unwrap();
+    fixture.put(Kind::User, "anna", &spec).await.unwrap();
+
     let endings: [(&str, Verb); 3] = [
         ("kept out", Verb::Merge(r#"{"disabled":true}"#.to_owned())),
         (
@@ -243,30 +244,32 @@ async fn session_ends_on_user_removal_password_change_and_logout() {
         ),
         ("gone", Verb::Delete),
     ];
-    for (why, ending) in endings {
-        let session = house.log_in("anna", PASSWORD).await.unwrap();
+    for (label, ending) in endings {
+        let session = fixture.log_in("anna", PASSWORD).await.unwrap();
         let principal = session.session.principal;
-        assert!(house.people.revalidate(&principal).is_ok());
-        let heard = *house.people.changes().borrow();
-        house.change(Kind::User, "anna", ending).await.unwrap();
+        assert!(fixture.people.revalidate(&principal).is_ok());
+
+        let changes_before = *fixture.people.changes().borrow();
+        fixture.change(Kind::User, "anna", ending).await.unwrap();
         assert!(
-            house.people.session(session.secret.reveal()).is_err(),
-            "{why}"
+            fixture.people.session(session.secret.reveal()).is_err(),
+            "{label}"
         );
-        assert!(house.people.revalidate(&principal).is_err(), "{why}");
+        assert!(fixture.people.revalidate(&principal).is_err(), "{label}");
         assert!(
-            *house.people.changes().borrow() > heard,
+            *fixture.people.changes().borrow() > changes_before,
             "open streams are reauthorized"
         );
-        house.put(Kind::User, "anna", &spec).await.unwrap();
+        fixture.put(Kind::User, "anna", &spec).await.unwrap();
     }
-    let session = house.log_in("anna", PASSWORD).await.unwrap();
+
+    let session = fixture.log_in("anna", PASSWORD).await.unwrap();
     let AuthMethod::Session(id) = &session.session.principal.by else {
         panic!("{session:?}");
     };
-    assert_eq!(house.people.end_session(id).await, Ok(true));
-    assert_eq!(house.people.end_session(id).await, Ok(false));
-    assert!(house.people.session(session.secret.reveal()).is_err());
+    assert_eq!(fixture.people.end_session(id).await, Ok(true));
+    assert_eq!(fixture.people.end_session(id).await, Ok(false));
+    assert!(fixture.people.session(session.secret.reveal()).is_err());
 }
 
 #[tokio::test]

@@ -15,16 +15,16 @@ const RESOLUTION: Duration = Duration::from_hours(1);
 /// Remaining tokens go into the next batch.
 const BATCH_SIZE: usize = 1000;
 
-pub(super) fn spawn(records: &Arc<dyn CatalogAccess>, directory: &Arc<Directory>) -> TaskHandle {
+pub(super) fn spawn(catalog: &Arc<dyn CatalogAccess>, directory: &Arc<Directory>) -> TaskHandle {
     let state = (
-        Arc::clone(records),
+        Arc::clone(catalog),
         Arc::clone(directory),
         Timestamp::default(),
     );
     let task = Task::new("token_usage").every(FLUSH_INTERVAL);
-    task.spawn(state, |(records, directory, since)| {
+    task.spawn(state, |(catalog, directory, since)| {
         Box::pin(async move {
-            *since = record_due_uses(records.as_ref(), directory, *since).await?;
+            *since = record_due_uses(catalog.as_ref(), directory, *since).await?;
             Ok(Next::Scheduled)
         })
     })
@@ -32,30 +32,32 @@ pub(super) fn spawn(records: &Arc<dyn CatalogAccess>, directory: &Arc<Directory>
 
 /// Records the due uses since `since`. Returns the value of `since` for the next call.
 pub(super) async fn record_due_uses(
-    records: &dyn CatalogAccess,
+    catalog: &dyn CatalogAccess,
     directory: &Directory,
     since: Timestamp,
 ) -> Result<Timestamp, TaskError> {
-    let (known, mut last) = (directory.snapshot(), since);
+    let snapshot = directory.snapshot();
+    let mut latest_use = since;
     let mut due: Vec<(Name, Timestamp)> = Vec::new();
-    for (token, pass) in known.passes.iter() {
-        let Some(used) = pass.used.last().filter(|used| *used >= since) else {
+    for (token, cached) in snapshot.passes.iter() {
+        let Some(used_at) = cached.used.last().filter(|used_at| *used_at >= since) else {
             continue;
         };
-        last = last.max(used);
-        let noted = records.last_use(token);
-        if noted.is_none_or(|noted| used.since(noted) >= RESOLUTION) {
-            due.push((token.clone(), used));
+        latest_use = latest_use.max(used_at);
+        let recorded_at = catalog.last_use(token);
+        if recorded_at.is_none_or(|recorded_at| used_at.since(recorded_at) >= RESOLUTION) {
+            due.push((token.clone(), used_at));
         }
     }
-    let is_more = due.len() > BATCH_SIZE;
+
+    let has_more = due.len() > BATCH_SIZE;
     due.truncate(BATCH_SIZE);
     if due.is_empty() {
-        return Ok(last);
+        return Ok(latest_use);
     }
-    records
+    catalog
         .record_uses(due)
         .await
         .map_err(TaskError::transient)?;
-    Ok(if is_more { since } else { last })
+    Ok(if has_more { since } else { latest_use })
 }

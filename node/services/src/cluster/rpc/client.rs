@@ -28,7 +28,8 @@ impl<T> Replies<T> {
 
 impl Replies<NodeResponse> {
     fn extract<R: WireRequest>(self) -> Replies<R::Reply> {
-        let (mut by_node, mut missing) = (Vec::new(), self.missing);
+        let mut by_node = Vec::new();
+        let mut missing = self.missing;
         for (node, response) in self.by_node {
             match R::reply(response) {
                 Some(reply) => by_node.push((node, reply)),
@@ -98,17 +99,20 @@ impl ClusterService {
         &self,
         node: NodeId,
         request: NodeRequest,
-        since: Release,
+        min_release: Release,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<NodeResponse, String>> {
         if node == self.0.nodes.me() {
             return dispatch(self, request);
         }
+
         Box::pin(async move {
             let transport = self.0.transport.as_ref();
             let transport = transport.ok_or_else(|| format!("there is no node {node}"))?;
-            if !self.all_nodes_run(since) {
-                return Err(format!("the request needs release {since} on all nodes"));
+            if !self.all_nodes_run(min_release) {
+                return Err(format!(
+                    "the request needs release {min_release} on all nodes"
+                ));
             }
             let response = send_request(transport, node, Service::Operator, &request, timeout);
             response.await.map_err(|error| error.to_string())
@@ -119,7 +123,7 @@ impl ClusterService {
         &self,
         mut nodes: Vec<NodeId>,
         request: NodeRequest,
-        since: Release,
+        min_release: Release,
         timeout: Duration,
     ) -> BoxFuture<'_, Replies<NodeResponse>> {
         Box::pin(async move {
@@ -130,15 +134,18 @@ impl ClusterService {
                 let is_down = peers
                     .iter()
                     .any(|peer| peer.node == node && peer.reach != Reachability::Connected);
-                let call = (!is_down).then(|| self.send(node, request.clone(), since, timeout));
+                let call =
+                    (!is_down).then(|| self.send(node, request.clone(), min_release, timeout));
                 calls.push(async move {
                     let call = call.ok_or("not connected")?;
                     tokio::time::timeout(timeout, call)
                         .await
-                        .map_err(|late| late.to_string())?
+                        .map_err(|elapsed| elapsed.to_string())?
                 });
             }
-            let (mut by_node, mut missing) = (Vec::new(), Vec::new());
+
+            let mut by_node = Vec::new();
+            let mut missing = Vec::new();
             let responses = join_all(calls).await;
             for (node, response) in nodes.into_iter().zip(responses) {
                 match response {

@@ -25,10 +25,10 @@ struct OperatorHandler(Weak<LocalNode>);
 
 impl Handler for OperatorHandler {
     fn request(&self, _from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let Some(parts) = self.0.upgrade() else {
+        let Some(node) = self.0.upgrade() else {
             return refused("the node is stopping");
         };
-        let cluster = ClusterService(parts);
+        let cluster = ClusterService(node);
         match wire::decode(&body) {
             Ok(request) => {
                 Box::pin(async move { Ok(wire::encode(&dispatch(&cluster, request).await?)) })

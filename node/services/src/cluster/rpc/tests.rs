@@ -72,7 +72,8 @@ fn request_encoding_is_stable() {
         policies: vec!["a".parse().expect("a name")],
         documents: Vec::new(),
     };
-    for (ask, golden) in [
+
+    for (request, golden) in [
         (NodeRequest::Report(GetReport), "00"),
         (
             NodeRequest::Clients(ListClients { after, limit: 5 }),
@@ -117,7 +118,7 @@ fn request_encoding_is_stable() {
             "0cID0306010161",
         ),
     ] {
-        assert_encoding(&ask, &golden.replace("ID", &"ab".repeat(32)));
+        assert_encoding(&request, &golden.replace("ID", &"ab".repeat(32)));
     }
 }
 
@@ -225,7 +226,7 @@ fn diagnostics_encoding_is_stable() {
         until: NOW,
         has_payloads: true,
     };
-    for (ask, golden) in [
+    for (request, golden) in [
         (Asked::StartTrace(client(), recording), "000161060601"),
         (Asked::StopTrace(client()), "010161"),
         (
@@ -235,10 +236,11 @@ fn diagnostics_encoding_is_stable() {
         (Asked::Backlogs, "03"),
     ] {
         assert_encoding(
-            &NodeRequest::Diagnose(Diagnose(ask)),
+            &NodeRequest::Diagnose(Diagnose(request)),
             &format!("0d{golden}"),
         );
     }
+
     let entries = vec![TraceEntry {
         number: 3,
         at: NOW,
@@ -253,7 +255,8 @@ fn diagnostics_encoding_is_stable() {
         inflight: 2,
         queued: 3,
     };
-    for (told, golden) in [
+
+    for (response, golden) in [
         (
             Told::Trace(Some(NodeTrace {
                 recording,
@@ -265,7 +268,7 @@ fn diagnostics_encoding_is_stable() {
         (Told::Full, "01"),
         (Told::Backlogs(vec![backlog]), "02010161010203"),
     ] {
-        assert_encoding(&NodeResponse::Diagnosis(told), &format!("0a{golden}"));
+        assert_encoding(&NodeResponse::Diagnosis(response), &format!("0a{golden}"));
     }
 }
 
@@ -274,7 +277,7 @@ fn sink_encoding_is_stable() {
     use umbel_core::sinks::{DeadLetter, LastError, State, Status};
     let sink = || "s".parse().expect("a name");
     let limit = 2;
-    for (ask, golden) in [
+    for (request, golden) in [
         (SinkRequest::Statuses(GetSinkStatuses), "00"),
         (
             SinkRequest::DeadLetters(ListDeadLetters {
@@ -286,8 +289,9 @@ fn sink_encoding_is_stable() {
         (SinkRequest::Retry(RetryDeadLetters(sink())), "020173"),
         (SinkRequest::Delete(DeleteDeadLetters(sink())), "030173"),
     ] {
-        assert_encoding(&NodeRequest::Sinks(ask), &format!("0e{golden}"));
+        assert_encoding(&NodeRequest::Sinks(request), &format!("0e{golden}"));
     }
+
     let (at, node, text) = (NOW, NodeId(7), |text: &str| text.to_owned());
     let status = Status {
         state: State::Failing,
@@ -318,7 +322,8 @@ fn sink_encoding_is_stable() {
         stream: None,
         payload: text("p"),
     };
-    for (answer, golden) in [
+
+    for (response, golden) in [
         (
             SinkResponse::Statuses([(sink(), status)].into()),
             "0001017303010203040005060708090a000106070165",
@@ -329,7 +334,7 @@ fn sink_encoding_is_stable() {
         ),
         (SinkResponse::Count(3), "0203"),
     ] {
-        assert_encoding(&NodeResponse::Sinks(answer), &format!("0b{golden}"));
+        assert_encoding(&NodeResponse::Sinks(response), &format!("0b{golden}"));
     }
 }
 

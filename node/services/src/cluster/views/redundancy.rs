@@ -34,24 +34,25 @@ impl Quorum {
 impl ClusterObservation {
     pub(super) fn quorums(&self) -> Vec<Quorum> {
         let mut quorums = Vec::new();
-        for (&shard, row) in &self.map.shards {
+        for (&shard, assignment) in &self.map.shards {
             let (voters, learners) = self
                 .members(shard)
-                .unwrap_or_else(|| (row.replicas.clone(), Vec::new()));
+                .unwrap_or_else(|| (assignment.replicas.clone(), Vec::new()));
             let healthy = self.replicas(shard).filter(|(node, replica)| {
                 replica.is_running()
                     && self.is_current(replica, voters.contains(node))
                     && !self.reports.get(node).is_some_and(NodeReport::is_full)
             });
-            let is_due = row
+
+            let can_complete = assignment
                 .replicas
                 .iter()
                 .all(|node| voters.contains(node) || learners.contains(node));
             quorums.push(Quorum {
                 shard,
                 healthy: healthy.map(|(node, _)| node).collect(),
-                next_voters: if is_due {
-                    row.voters()
+                next_voters: if can_complete {
+                    assignment.voters()
                 } else {
                     BTreeSet::new()
                 },
@@ -100,6 +101,7 @@ impl ClusterObservation {
                 }
             }
         }
+
         if groups.is_empty() {
             if self.is_last_ready_gateway(node) {
                 return Some(format!(
@@ -187,13 +189,13 @@ impl ClusterObservation {
 
     /// Returns how many of the nodes one of them reaches, including itself.
     fn largest_following(&self, nodes: &BTreeSet<NodeId>) -> usize {
-        let reached = |leader: &NodeId| {
+        let reachable_count = |leader: &NodeId| {
             nodes
                 .iter()
                 .filter(|node| self.is_linked(*leader, **node))
                 .count()
         };
-        nodes.iter().map(reached).max().unwrap_or(0)
+        nodes.iter().map(reachable_count).max().unwrap_or(0)
     }
 
     /// Describes the single nodes and zones whose failure ends a quorum even if all others are healthy.
@@ -202,6 +204,7 @@ impl ClusterObservation {
         if !self.map.shards.contains_key(&ShardId::META) {
             return Vec::new();
         }
+
         let mut fragile = BTreeSet::new();
         let mut by_zone = BTreeMap::<&str, BTreeSet<ShardId>>::new();
         for Quorum { shard, voters, .. } in self.quorums() {
@@ -229,24 +232,26 @@ impl ClusterObservation {
         warnings.extend(by_zone.iter().map(|(zone, groups)| {
             format!("the failure of zone `{zone}` ends the quorum of {}: spread the nodes evenly over three zones", describe_groups(groups))
         }));
-        let wanted = replica_count(&self.map);
+
+        let configured = replica_count(&self.map);
         let holders = self
             .map
             .members()
             .filter(|(_, node)| node.profile.roles.shards)
             .count();
-        if wanted > REPLICAS && holders < wanted {
+        if configured > REPLICAS && holders < configured {
             warnings.push(format!(
-                "{wanted} replicas are configured, but only {holders} nodes hold shards: add nodes"
+                "{configured} replicas are configured, but only {holders} nodes hold shards: add nodes"
             ));
         }
+
         let voters = self
             .map
             .members()
             .filter(|(_, node)| node.profile.roles.voter)
             .count();
-        if wanted > REPLICAS && holders >= wanted && voters < wanted {
-            warnings.push(format!("{wanted} replicas are configured, but only {voters} nodes have the role `voter`: add voters"));
+        if configured > REPLICAS && holders >= configured && voters < configured {
+            warnings.push(format!("{configured} replicas are configured, but only {voters} nodes have the role `voter`: add voters"));
         }
         warnings
     }
@@ -258,6 +263,7 @@ impl ClusterObservation {
         if !self.is_complete() {
             return None;
         }
+
         let me = self
             .map
             .nodes
@@ -277,6 +283,7 @@ impl ClusterObservation {
                 .replace_after
                 .map(|_| target(&self.map, &down, &down)),
         );
+
         // Other nodes can take over some replicas of the node that this one replaces.
         let is_predecessor = |node: &NodeId| {
             self.map
@@ -286,13 +293,18 @@ impl ClusterObservation {
         };
 
         let is_missing = |quorum: &&Quorum| {
-            let planned = || targets.iter().filter_map(|all| all.get(&quorum.shard));
+            let planned = || {
+                targets
+                    .iter()
+                    .filter_map(|by_shard| by_shard.get(&quorum.shard))
+            };
             let is_rebuilding = quorum.voters.iter().any(is_predecessor)
                 || planned().all(|target| quorum.is_smaller_than(target, &down));
             let has_owner = self.owner(quorum.shard).is_some();
             let is_quorum = |count: usize| count * 2 > quorum.voters.len();
             let is_electing =
                 !has_owner && is_quorum(quorum.voters.intersection(&quorum.healthy).count());
+
             if quorum.voters.contains(&self.me) {
                 let local = self
                     .replicas(quorum.shard)
@@ -313,6 +325,7 @@ impl ClusterObservation {
             let is_target = planned().all(|target| target.replicas.contains(&self.me));
             is_new && can_move && (is_target || is_rebuilding)
         };
+
         Some(self.quorums().iter().filter(is_missing).count())
     }
 

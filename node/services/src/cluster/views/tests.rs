@@ -283,17 +283,17 @@ fn node_without_a_meta_leader_is_degraded() {
 /// F12: the shard becomes read-only.
 #[test]
 fn shard_rejects_writes_when_a_quorum_of_disks_is_full() {
-    let mut scene = Fixture::healthy();
-    let is_full = umbel_cluster::Health {
+    let mut fixture = Fixture::healthy();
+    let full_disk = umbel_cluster::Health {
         full: true,
         ..Default::default()
     };
-    for (node, said) in [(2, "if it loses another one"), (3, "it rejects writes: ")] {
-        let report = scene.reports.get_mut(&NodeId(node)).expect("a report");
-        report.ailments = report::describe_disk_problems(is_full);
-        let shard = &scene.world().shards()[0];
+    for (node, expected) in [(2, "if it loses another one"), (3, "it rejects writes: ")] {
+        let report = fixture.reports.get_mut(&NodeId(node)).expect("a report");
+        report.ailments = report::describe_disk_problems(full_disk);
+        let shard = &fixture.world().shards()[0];
         assert_eq!(shard.state, ShardState::Degraded);
-        assert!(shard.why[0].contains(said), "{:?}", shard.why);
+        assert!(shard.why[0].contains(expected), "{:?}", shard.why);
     }
 }
 

@@ -85,6 +85,7 @@ impl ArchiveBucket {
         for segment in std::mem::take(&mut index.garbage) {
             self.0.delete(&object_key(archive, &segment)).await?;
         }
+
         if index.files.is_empty() {
             return Ok(self.0.delete(&key).await?);
         }
@@ -105,7 +106,10 @@ impl ArchiveBucket {
             .files
             .get(path)
             .map_or(0, |previous| previous.slot ^ 1);
-        let (mut file, mut bytes, mut crc) = (File::from_std(file), 0, crc32fast::Hasher::new());
+        let mut file = File::from_std(file);
+        let mut bytes = 0;
+        let mut crc = crc32fast::Hasher::new();
+
         for number in 0.. {
             let mut segment = Vec::new();
             if (&mut file)
@@ -116,11 +120,13 @@ impl ArchiveBucket {
             {
                 break;
             }
+
             bytes += segment.len() as u64;
             crc.update(&segment);
             let key = object_key(archive, &segment_key(path, slot, number));
             self.0.put_bytes(&key, segment.into()).await.context(key)?;
         }
+
         let file = ArchivedFile {
             source,
             bytes,
@@ -141,7 +147,8 @@ impl ArchiveBucket {
         target: fs::File,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (mut target, mut crc) = (File::from_std(target), crc32fast::Hasher::new());
+            let mut target = File::from_std(target);
+            let mut crc = crc32fast::Hasher::new();
             for key in file.segment_keys(path) {
                 let key = object_key(archive, &key);
                 let segment = self.0.get(&key, SEGMENT_BYTES).await.context(key)?;
@@ -151,6 +158,7 @@ impl ArchiveBucket {
                 // A backlog of unwritten pages would stall the Raft log on the same disk.
                 target.sync_data().await?;
             }
+
             let key = object_key(archive, path);
             ensure!(
                 crc.finalize() == file.crc32,

@@ -50,7 +50,8 @@ impl ClusterService {
     /// Returns the name of the archive of the history that `origin` recorded. The name differs
     /// between clusters that share a bucket. Unlike the cluster ID, it survives a quorum recovery.
     pub(crate) async fn archive_name(&self, origin: NodeId) -> Result<Option<String>, String> {
-        let (history, map) = (&self.0.history, self.0.control_plane.map());
+        let history = &self.0.history;
+        let map = self.0.control_plane.map();
         let Some(node) = map.nodes.get(&origin) else {
             return Ok(None);
         };
@@ -61,6 +62,7 @@ impl ClusterService {
         if history.archive.is_none() {
             return Ok(None);
         }
+
         // A standalone node counts as admitted at each start, so it stores its first name.
         let stored = history
             .with_inherited(|stores| load_or_store(&stores.config().folder, "archive-name", name));
@@ -76,6 +78,7 @@ pub(crate) fn load_or_store(folder: &Path, file: &str, name: String) -> io::Resu
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(_) | Err(_) => {},
     }
+
     fs::create_dir_all(folder)?;
     let mut file = File::create(path)?;
     file.write_all(name.as_bytes())?;

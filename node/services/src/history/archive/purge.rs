@@ -25,9 +25,9 @@ impl Archive {
         remove_folder(&root).await?;
         for (key, file) in index.files.clone() {
             if local.get(&key) != Some(&file.source) {
-                let purged = Box::pin(self.purge_file(name, index, &key, &file, &root)).await;
+                let result = Box::pin(self.purge_file(name, index, &key, &file, &root)).await;
                 remove_folder(&root).await?;
-                purged.with_context(|| format!("cannot purge {name}/{key}"))?;
+                result.with_context(|| format!("cannot purge {name}/{key}"))?;
             }
         }
 

@@ -42,7 +42,9 @@ impl Cache {
     }
 
     async fn evict(&mut self, is_unused: impl Fn(Instant) -> bool) -> io::Result<()> {
-        let unused = self.files.extract_if(.., |_, (_, used)| is_unused(*used));
+        let unused = self
+            .files
+            .extract_if(.., |_, (_, last_used)| is_unused(*last_used));
         for path in unused.map(|(path, _)| path).collect::<Vec<_>>() {
             fs::remove_file(path).await?;
         }
@@ -54,8 +56,8 @@ impl Cache {
     }
 }
 
-fn is_expired(used: Instant) -> bool {
-    used.elapsed() > CACHE_TTL
+fn is_expired(last_used: Instant) -> bool {
+    last_used.elapsed() > CACHE_TTL
 }
 
 impl Archive {
@@ -72,32 +74,37 @@ impl Archive {
         name: &str,
         query: Query,
     ) -> Result<Option<Box<QueryResult>>> {
-        let (began, root) = (Instant::now(), cache.folder.join(name));
+        let started_at = Instant::now();
+        let root = cache.folder.join(name);
         cache.evict(is_expired).await?;
-        let (index, mut needed) = (self.bucket.index(name).await?, Vec::new());
+
+        let index = self.bucket.index(name).await?;
+        let mut needed = Vec::new();
         for (path, file) in index.files {
             let path = FilePath::parse(&path)?;
             if !file.source.is_needed_by(&query, &path) {
                 continue;
             }
+
             let local = path.resolve(&root);
             if cache
                 .files
                 .remove(&local)
                 .is_none_or(|(cached, _)| cached != file)
             {
-                let downloaded = self
-                    .download(cache, began, (name, &root), (&path, &file))
+                let result = self
+                    .download(cache, started_at, (name, &root), (&path, &file))
                     .await;
-                if downloaded.is_err() {
+                if result.is_err() {
                     // The file may not exist. A partial one would look damaged to other queries.
                     drop(fs::remove_file(&local).await);
                 }
-                downloaded?;
+                result?;
             }
             cache.files.insert(local, (file, Instant::now()));
             needed.push(path);
         }
+
         if needed.is_empty() {
             return Ok(None);
         }
@@ -109,7 +116,7 @@ impl Archive {
     async fn download(
         &self,
         cache: &mut Cache,
-        query_began: Instant,
+        query_start: Instant,
         (name, root): (&str, &Path),
         (path, file): (&FilePath, &ArchivedFile),
     ) -> Result<()> {
@@ -120,10 +127,13 @@ impl Archive {
                 .check_space(file.bytes.saturating_mul(2).saturating_add(cached))
         };
         if check_space(cache).is_err() {
-            cache.evict(|used| used < query_began).await?;
+            cache.evict(|last_used| last_used < query_start).await?;
             check_space(cache)?;
         }
-        let (key, path, root) = (path.to_string(), path.clone(), root.to_owned());
+
+        let key = path.to_string();
+        let path = path.clone();
+        let root = root.to_owned();
         let target = spawn_blocking(move || path.create(&root)).await??;
         self.bucket.download(name, (&key, file), target).await
     }
@@ -144,8 +154,10 @@ impl NodeRpc for QueryArchive {
         let Some((archive, name)) = cluster.0.history.archive.clone().zip(name) else {
             return Ok(None);
         };
+
         let cache = timeout(ARCHIVE_TIMEOUT, Arc::clone(&archive.cache).lock_owned()).await;
-        let mut cache = cache.map_err(|_late| "another query is reading the archive")?;
+        let mut cache = cache.map_err(|_elapsed| "another query is reading the archive")?;
+
         let query = tokio::spawn(async move {
             let result = archive.query(&mut cache, &name, *self.query).await;
             let result = result.map_err(|error| format!("{error:#}"));

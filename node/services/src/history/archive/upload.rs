@@ -60,28 +60,28 @@ impl ClusterService {
 
 impl Uploader {
     async fn run(&mut self) -> TaskResult {
-        let (map, me) = (
-            self.cluster.0.control_plane.map(),
-            self.cluster.0.nodes.me(),
-        );
-        let mut known = std::mem::take(&mut self.indexes);
+        let map = self.cluster.0.control_plane.map();
+        let me = self.cluster.0.nodes.me();
+        let mut indexes = std::mem::take(&mut self.indexes);
         let mut outcome = self.archive.expire_cache().await;
+
         for origin in map.nodes.keys().copied() {
             let holder = map.history_holder(origin);
             if self.cluster.history_maintainer(origin) == Some(me) && !self.cluster.is_leaving() {
                 let synced = self
-                    .sync(origin, holder.is_some(), known.remove(&origin))
+                    .sync(origin, holder.is_some(), indexes.remove(&origin))
                     .await;
                 let purged = Box::pin(self.purge_without_store(origin, holder.is_some())).await;
                 outcome = outcome.and(synced).and(purged);
             }
         }
+
         outcome
             .map_err(|error| TaskError::Failed(format!("cannot archive the history: {error:#}")))?;
         Ok(Next::Scheduled)
     }
 
-    async fn sync(&mut self, origin: NodeId, has_files: bool, known: Option<Index>) -> Result<()> {
+    async fn sync(&mut self, origin: NodeId, has_files: bool, cached: Option<Index>) -> Result<()> {
         let Some(name) = self
             .cluster
             .archive_name(origin)
@@ -91,10 +91,11 @@ impl Uploader {
             return Ok(());
         };
         let Archive { bucket, stores, .. } = self.archive.as_ref();
-        let mut index = match known {
+        let mut index = match cached {
             Some(index) => index,
             None => bucket.index(&name).await?,
         };
+
         index.files.retain(|path, file| {
             let is_expired = FilePath::parse(path).is_ok_and(|path| stores.is_expired(&path));
             if is_expired {
@@ -116,6 +117,7 @@ impl Uploader {
                 Box::pin(self.archive.purge(&name, &mut index, &local, purged)).await?;
             }
         }
+
         self.archive
             .purged
             .lock()
@@ -130,21 +132,23 @@ impl Uploader {
         if last.is_some_and(|last| last.ended.elapsed() < PURGE_INTERVAL) {
             return Ok(());
         }
-        let done = last
+
+        let purged = last
             .filter(|_| has_files)
             .map_or(0, |last| last.position)
             .max(self.archive.purged(origin));
         let now = self.cluster.0.clock.shared();
         let position = {
             let log = self.cluster.0.fleet.erasures().read();
-            let oldest = log.after(done.max(log.progress().purged)).next();
+            let oldest = log.after(purged.max(log.progress().purged)).next();
             let is_late =
                 oldest.is_some_and(|oldest| now.since(oldest.cutoff) > STORE_PURGE_TIMEOUT);
-            if log.progress().recorded <= done || (has_files && !is_late) {
+            if log.progress().recorded <= purged || (has_files && !is_late) {
                 return Ok(());
             }
             log.progress().recorded
         };
+
         let Some(name) = self
             .cluster
             .archive_name(origin)
@@ -158,21 +162,26 @@ impl Uploader {
         let mut index = self.archive.bucket.index(&name).await?;
         self.archive.bucket.commit(&name, &mut index).await?;
         // A store can still upload files with erased records, so its archive keeps its position.
-        let reached = if has_files {
+        let new_position = if has_files {
             index.purged.unwrap_or(0)
         } else {
             position
         };
         Box::pin(
             self.archive
-                .purge(&name, &mut index, &BTreeMap::new(), reached),
+                .purge(&name, &mut index, &BTreeMap::new(), new_position),
         )
         .await?;
 
-        let ended = Instant::now();
-        self.full_purges
-            .insert(origin, FullPurge { position, ended });
-        self.archive.purged.lock().insert(origin, reached);
+        let ended_at = Instant::now();
+        self.full_purges.insert(
+            origin,
+            FullPurge {
+                position,
+                ended: ended_at,
+            },
+        );
+        self.archive.purged.lock().insert(origin, new_position);
         self.indexes.insert(origin, index);
         Ok(())
     }
@@ -192,6 +201,7 @@ impl Uploader {
         let closed = closed.map_err(Error::msg)?;
         let mut changed = closed.clone();
         changed.retain(|path, file| index.files.get(path).is_none_or(|old| old.source != *file));
+
         let mut damaged = Vec::new();
         // In the order of paths, hourly rows are archived before their samples.
         for (path, source) in changed {
@@ -210,6 +220,7 @@ impl Uploader {
                 Snapshot::Damaged => damaged.push(path),
             }
         }
+
         ensure!(
             damaged.is_empty(),
             "these files of node {origin} are damaged: {}",

@@ -193,16 +193,18 @@ impl Client {
     /// Returns the preferred replica. Waits up to `limit` for the first probes.
     pub(super) async fn first_usable(
         &self,
-        limit: Duration,
+        time_limit: Duration,
     ) -> Result<Replica<'_>, ClickHouseError> {
         let mut health = self.health.subscribe();
         let probed = async {
             health
-                .wait_for(|all| all.contains(&Health::Usable) || !all.contains(&Health::Unknown))
+                .wait_for(|states| {
+                    states.contains(&Health::Usable) || !states.contains(&Health::Unknown)
+                })
                 .await
                 .is_ok()
         };
-        let _is_probed = timeout(limit, probed).await;
+        let _is_probed = timeout(time_limit, probed).await;
 
         self.next_usable(&[], false).ok_or_else(|| {
             ClickHouseError::Unusable(
@@ -226,9 +228,9 @@ impl Client {
     pub(super) async fn execute(
         &self,
         statement: &Statement,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, ClickHouseError> {
-        Box::pin(self.send(Payload::Statement(statement), limit)).await
+        Box::pin(self.send(Payload::Statement(statement), timeout)).await
     }
 
     /// Runs `sync` first on the same replica, which may have been outside the quorum of an insert.
@@ -244,25 +246,29 @@ impl Client {
         &self,
         sql: &'static str,
         rows: Bytes,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<(), ClickHouseError> {
         if !rows.is_empty() {
-            Box::pin(self.send(Payload::Insert { sql, rows }, limit)).await?;
+            Box::pin(self.send(Payload::Insert { sql, rows }, timeout)).await?;
         }
         Ok(())
     }
 
     /// Tries the usable replicas in order. An insert tries the demoted ones last.
-    async fn send(&self, payload: Payload<'_>, limit: Duration) -> Result<Bytes, ClickHouseError> {
-        let first = self.first_usable(limit).await?;
+    async fn send(
+        &self,
+        payload: Payload<'_>,
+        timeout: Duration,
+    ) -> Result<Bytes, ClickHouseError> {
+        let first = self.first_usable(timeout).await?;
         let is_insert = matches!(payload, Payload::Insert { .. });
         let mut replica = self.next_usable(&[], is_insert).unwrap_or(first);
         let mut tried = Vec::new();
         loop {
             let result = match &payload {
-                Payload::Statement(statement) => replica.execute(statement, limit).await,
+                Payload::Statement(statement) => replica.execute(statement, timeout).await,
                 Payload::Read { sync, statement } => match replica.sync(sync).await {
-                    Ok(()) => replica.execute(statement, limit).await,
+                    Ok(()) => replica.execute(statement, timeout).await,
                     Err(error) => Err(error),
                 },
                 Payload::Insert { sql, rows } => {
@@ -270,11 +276,12 @@ impl Client {
                         replica,
                         has_failed: true,
                     };
-                    let response = replica.post(Some(*sql), rows.clone(), limit).await;
+                    let response = replica.post(Some(*sql), rows.clone(), timeout).await;
                     attempt.finish(response.is_err());
                     response
                 },
             };
+
             match &result {
                 Ok(_) | Err(ClickHouseError::TooLarge) => return result,
                 // The query would be as slow on the other replicas.
@@ -324,9 +331,9 @@ impl Replica<'_> {
     }
 
     pub(super) fn set_health(self, health: Health) {
-        self.client.health.send_modify(|all| {
-            if let Some(own) = all.get_mut(self.index) {
-                *own = health;
+        self.client.health.send_modify(|states| {
+            if let Some(state) = states.get_mut(self.index) {
+                *state = health;
             }
         });
     }
@@ -340,8 +347,8 @@ impl Replica<'_> {
         if !self.client.connection.is_replicated {
             return Ok(());
         }
-        let synced = self.execute(&Statement::new(sql), SYNC_TIMEOUT).await;
-        synced.map(drop).map_err(|error| {
+        let result = self.execute(&Statement::new(sql), SYNC_TIMEOUT).await;
+        result.map(drop).map_err(|error| {
             tracing::warn!(url = self.url, %error, "cannot synchronize a ClickHouse replica");
             ClickHouseError::Unusable("the replica cannot fetch the newest rows".to_owned())
         })
@@ -351,11 +358,11 @@ impl Replica<'_> {
     pub(super) async fn execute(
         self,
         statement: &Statement,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, ClickHouseError> {
         let mut response = Bytes::new();
         for form in statement.forms(self.client.connection.is_replicated) {
-            response = self.post(None, form.into(), limit).await?;
+            response = self.post(None, form.into(), timeout).await?;
         }
         Ok(response)
     }
@@ -365,19 +372,19 @@ impl Replica<'_> {
         self,
         insert: Option<&str>,
         body: Bytes,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, ClickHouseError> {
         let limits = ResponseLimits {
             bytes: RESPONSE_BYTES_MAX,
-            time: limit + RESPONSE_MARGIN,
+            time: timeout + RESPONSE_MARGIN,
         };
-        let began = Instant::now();
-        let request = self.request(insert, body.clone(), limit)?;
+        let started_at = Instant::now();
+        let request = self.request(insert, body.clone(), timeout)?;
         let mut response = Box::pin(self.client.http.call(request, limits)).await;
 
         // The server may have closed an idle connection.
-        if response.is_err() && began.elapsed() < RESPONSE_MARGIN {
-            let request = self.request(insert, body, limit)?;
+        if response.is_err() && started_at.elapsed() < RESPONSE_MARGIN {
+            let request = self.request(insert, body, timeout)?;
             response = Box::pin(self.client.http.call(request, limits)).await;
         }
 
@@ -393,7 +400,7 @@ impl Replica<'_> {
         self,
         insert: Option<&str>,
         body: Bytes,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Request<Full<Bytes>>, ClickHouseError> {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query
@@ -403,13 +410,13 @@ impl Replica<'_> {
             // The query log would keep the IDs of erased devices.
             .append_pair("log_queries", "0")
             .append_pair("async_insert", "0")
-            .append_pair("max_execution_time", &limit.as_secs().to_string())
+            .append_pair("max_execution_time", &timeout.as_secs().to_string())
             .extend_pairs(self.database.map(|name| ("database", name)))
             .extend_pairs(insert.map(|sql| ("query", sql.trim())));
         if self.client.connection.is_replicated {
             query
                 .append_pair("insert_quorum", "auto")
-                .append_pair("insert_quorum_timeout", &limit.as_millis().to_string());
+                .append_pair("insert_quorum_timeout", &timeout.as_millis().to_string());
         }
 
         let content_type = insert.map_or(Statement::CONTENT_TYPE, |_| "application/octet-stream");

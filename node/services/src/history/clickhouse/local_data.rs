@@ -58,6 +58,7 @@ impl HistoryService {
             fleet: self.fleet.clone(),
             published: None,
         };
+
         let mut task = Task::new("history_local_data").every(INTERVAL);
         if let Some(clickhouse) = self.cluster.0.history.clickhouse() {
             task = task
@@ -78,6 +79,7 @@ impl HistoryService {
         for node in &*nodes {
             reads.push(self.read_local_data(*node, map));
         }
+
         let mut records = join_all(reads).await.into_iter();
         nodes.retain(|_| {
             records
@@ -121,20 +123,21 @@ impl Publisher {
             Err(_) if !has_backlog => return Ok(Next::Scheduled),
             stored => stored?,
         };
-        let earlier = LocalData::parse(stored.as_deref());
+        let previous = LocalData::parse(stored.as_deref());
         let record = if backend.is_some() {
-            Some(self.describe(earlier, has_backlog).await?)
+            Some(self.describe(previous, has_backlog).await?)
         } else {
             None
         };
 
-        if record != earlier {
+        if record != previous {
             let value = json!(record).to_string();
             let swapped = kv.swap(&key, stored, value, KvStore::FOREVER).await?;
             if LocalData::parse(swapped.as_deref()) != record {
                 return Ok(Next::Scheduled);
             }
         }
+
         if let Some(clickhouse) = backend {
             clickhouse.writer.complete_announcement(has_backlog);
         }
@@ -144,7 +147,7 @@ impl Publisher {
 
     async fn describe(
         &self,
-        earlier: Option<LocalData>,
+        previous: Option<LocalData>,
         has_backlog: bool,
     ) -> Result<LocalData, TaskError> {
         let local = &self.cluster.0;
@@ -158,7 +161,7 @@ impl Publisher {
             admitted_at.ok_or_else(|| TaskError::transient("the node is still joining"))?;
 
         let embedded_until = if self.has_embedded_files().await.map_err(TaskError::Failed)? {
-            earlier
+            previous
                 .filter(|record| {
                     record.admitted_at == admitted_at && record.embedded_until.millis() > 0
                 })
@@ -166,6 +169,7 @@ impl Publisher {
         } else {
             Timestamp::default()
         };
+
         Ok(LocalData {
             admitted_at,
             embedded_until,
@@ -178,6 +182,7 @@ impl Publisher {
         let Some(store) = history.store.clone() else {
             return Ok(false);
         };
+
         let check = history.with_inherited(move |stores| {
             if stores.manifest(None)?.is_empty() {
                 // The first records may still be queued.

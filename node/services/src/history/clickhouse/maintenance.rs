@@ -129,12 +129,12 @@ pub(super) async fn roll_up_slice(
     }
 
     let response = replica.execute(&next_slice, BACKGROUND_TIMEOUT).await?;
-    let last = RowReader::new(&response)
+    let last_key = RowReader::new(&response)
         .text()
         .ok_or(ClickHouseError::Malformed)?;
-    if let Some(statement) = maintenance.roll_up(last, now) {
+    if let Some(statement) = maintenance.roll_up(last_key, now) {
         replica.execute(&statement, BACKGROUND_TIMEOUT).await?;
     }
-    maintenance.complete_slice(last);
+    maintenance.complete_slice(last_key);
     Ok(())
 }

@@ -175,6 +175,7 @@ impl ClickHouse {
                 }) => return Ok(exceeded(timed_out)),
                 response => response?,
             };
+
             if step
                 .merge(&response, &mut result)
                 .ok_or(ClickHouseError::Malformed)?

@@ -103,9 +103,9 @@ impl Writer {
         let task = Task::new("clickhouse_insert").on(Arc::clone(&self.has_rows));
         let insert = task.spawn(Arc::clone(self), |writer| {
             Box::pin(async move {
-                let next = Instant::now() + insert_interval(writer.nodes.peers().len() + 1);
+                let next_flush = Instant::now() + insert_interval(writer.nodes.peers().len() + 1);
                 writer.flush().await;
-                sleep_until(next).await;
+                sleep_until(next_flush).await;
                 Ok(Next::Scheduled)
             })
         });
@@ -135,6 +135,7 @@ impl Writer {
         } else {
             &mut queue.batch.unawaited
         };
+
         if rows.bytes() < QUEUE_BYTES_MAX {
             fill(rows);
             queue.waiters.extend(on_stored);
@@ -172,7 +173,7 @@ impl Writer {
 
     /// Inserts, spools or rejects all queued rows.
     pub(in crate::history) async fn flush(&self) {
-        let _flushing = self.flush_lock.lock().await;
+        let _guard = self.flush_lock.lock().await;
         let Queue { mut batch, waiters } = mem::take(&mut *self.queue.lock());
 
         let mut rows = batch.awaited.clone();
@@ -206,8 +207,8 @@ impl Writer {
         if let Some(cause) = self.recent_failure().filter(|_| self.has_backlog()) {
             return Err(ClickHouseError::Unusable(cause));
         }
-        let inserted = timeout(BATCH_TIMEOUT, self.insert(rows, INSERT_TIMEOUT)).await;
-        inserted.unwrap_or_else(|_elapsed| {
+        let result = timeout(BATCH_TIMEOUT, self.insert(rows, INSERT_TIMEOUT)).await;
+        result.unwrap_or_else(|_elapsed| {
             let error = ClickHouseError::Transport("the insert timed out".to_owned());
             self.record_result(Some(&error));
             self.client.needs_probe.notify_one();
@@ -215,17 +216,20 @@ impl Writer {
         })
     }
 
-    async fn insert(&self, rows: &Rows, limit: Duration) -> Result<(), ClickHouseError> {
+    async fn insert(&self, rows: &Rows, time_limit: Duration) -> Result<(), ClickHouseError> {
         if rows.count() == 0 {
             return Ok(());
         }
-        let [reports, timeline] = rows
-            .inserts()
-            .map(|(sql, body)| self.client.insert(sql, Bytes::copy_from_slice(body), limit));
+
+        let [reports, timeline] = rows.inserts().map(|(sql, body)| {
+            self.client
+                .insert(sql, Bytes::copy_from_slice(body), time_limit)
+        });
         let result = tokio::select! {
             (reports, timeline) = join(reports, timeline) => reports.and(timeline),
             () = self.abort.cancelled() => Err(ClickHouseError::Transport("the node is stopping".to_owned())),
         };
+
         self.record_result(result.as_ref().err());
         result.inspect(|()| rows.count_as_written())
     }
@@ -290,6 +294,7 @@ impl Writer {
         if rows.count() == 0 {
             return true;
         }
+
         let reason = match self.spool.append(rows).await {
             Ok(true) => return true,
             Ok(false) => NO_ROOM,

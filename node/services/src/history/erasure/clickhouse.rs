@@ -58,8 +58,8 @@ impl Erasures {
             let log = self.log();
             let old = log.after(0).take_while(|erasure| erasure.number <= expired);
             let end = old.map(|erasure| erasure.cutoff.millis() + 1).max();
-            let kept = log.after(expired).map(|erasure| erasure.cutoff.millis());
-            kept.fold(end.unwrap_or(0), u64::min)
+            let kept_cutoffs = log.after(expired).map(|erasure| erasure.cutoff.millis());
+            kept_cutoffs.fold(end.unwrap_or(0), u64::min)
         };
         let statement = Statement::new(erase::FORGET).number("before", before);
         clickhouse.execute(&statement).await?;
@@ -84,8 +84,8 @@ impl ClickHousePurge {
     ) -> Result<u64> {
         let recorded = erasures.log().progress().recorded;
         erasures.publish_copy(clickhouse).await?;
-        let began = Instant::now();
-        if Some(began) < self.next_check || is_mutating(clickhouse).await? {
+        let started_at = Instant::now();
+        if Some(started_at) < self.next_check || is_mutating(clickhouse).await? {
             return Ok(0);
         }
 
@@ -94,11 +94,12 @@ impl ClickHousePurge {
             // A restored or newly configured database can lack the cutoffs of purged erasures.
             erasures.publish_after(clickhouse, after).await?;
         }
+
         let pending = read_pending(clickhouse).await?;
-        self.next_check = Some(end_of_pause(began, Duration::ZERO));
-        if !pending.is_empty() && Some(began) >= self.next_mutation {
+        self.next_check = Some(end_of_pause(started_at, Duration::ZERO));
+        if !pending.is_empty() && Some(started_at) >= self.next_mutation {
             // Set this first, because a failure can leave some mutations running.
-            self.next_mutation = Some(began + PURGE_INTERVAL);
+            self.next_mutation = Some(started_at + PURGE_INTERVAL);
             start_mutations(clickhouse, &pending).await?;
             if pending.len() > DEVICES_PER_RUN {
                 self.next_mutation = None;
@@ -135,6 +136,7 @@ async fn read_pending(clickhouse: &ClickHouse) -> Result<BTreeMap<String, u64>> 
         let statement = Statement::new(erase::PENDING)
             .text("after", &after)
             .number("limit", PAGE);
+
         let mut page_ends = Vec::new();
         for response in clickhouse.execute_on_all(&statement).await? {
             let mut rows = RowReader::new(&response);
@@ -146,6 +148,7 @@ async fn read_pending(clickhouse: &ClickHouse) -> Result<BTreeMap<String, u64>> 
                 page_ends.extend((count == PAGE).then(|| device.to_owned()));
             }
         }
+
         cursor = page_ends.into_iter().min();
     }
     Ok(pending)
@@ -161,6 +164,7 @@ async fn start_mutations(clickhouse: &ClickHouse, pending: &BTreeMap<String, u64
     let batches = devices
         .chunks(DEVICES_PER_MUTATION)
         .zip(cutoffs.chunks(DEVICES_PER_MUTATION));
+
     for (devices, cutoffs) in batches {
         for table in ["reports", "hourly", "timeline"] {
             let statement = Statement::new(erase::PURGE)

@@ -92,6 +92,7 @@ impl Erasures {
                 "erasure needs release 0.4 on every node, without `cluster.hold_release`",
             );
         }
+
         self.refresh().await?;
         if self.log().count() >= ERASURES_MAX {
             return conflict(&format!(
@@ -130,6 +131,7 @@ impl Erasures {
         if log.after(log.progress().purged).nth(1).is_none() {
             self.wake.notify_one();
         }
+
         Ok(ErasureStatus {
             cutoff,
             is_purged: false,
@@ -157,7 +159,7 @@ impl Erasures {
             match timeout(STEP_TIMEOUT, self.refresh()).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(_)) => {},
-                Err(_late) => *self.next_load.lock() = Instant::now() + LOAD_BACKOFF,
+                Err(_elapsed) => *self.next_load.lock() = Instant::now() + LOAD_BACKOFF,
             }
         }
 
@@ -200,8 +202,8 @@ impl Erasures {
         let Some(clickhouse) = self.cluster.0.history.clickhouse() else {
             return Ok(());
         };
-        let published = timeout(STEP_TIMEOUT, Box::pin(self.publish_copy(clickhouse))).await;
-        if matches!(published, Ok(Ok(()))) {
+        let result = timeout(STEP_TIMEOUT, Box::pin(self.publish_copy(clickhouse))).await;
+        if matches!(result, Ok(Ok(()))) {
             return Ok(());
         }
         Err(ServiceError::new(Kind::HistoryUnavailable).with_detail(

@@ -14,8 +14,8 @@ impl NodeRpc for AnnounceErasure {
 
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         cluster.0.fleet.erasures().write().insert(self.0);
-        let unset = cluster.0.history.empty_log.set(false).await;
-        unset.map_err(|error| error.to_string())?;
+        let result = cluster.0.history.empty_log.set(false).await;
+        result.map_err(|error| error.to_string())?;
         Ok(true)
     }
 }
@@ -40,15 +40,17 @@ impl NodeRpc for GetPurged {
             || history.has_stranded_spool
             || history
                 .clickhouse()
-                .is_some_and(|it| it.has_backlog() || !self.covers_clickhouse)
+                .is_some_and(|clickhouse| clickhouse.has_backlog() || !self.covers_clickhouse)
         {
             return Ok(0);
         }
 
         history.disabled_stores.ensure_empty().await?;
         let store = cluster.held_store(self.origin).await?;
-        let files = store.map_or(u64::MAX, |store| store.purged());
+        let store_position = store.map_or(u64::MAX, |store| store.purged());
         let archive = history.archive.as_ref();
-        Ok(archive.map_or(files, |archive| files.min(archive.purged(self.origin))))
+        Ok(archive.map_or(store_position, |archive| {
+            store_position.min(archive.purged(self.origin))
+        }))
     }
 }

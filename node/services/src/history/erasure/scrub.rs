@@ -96,18 +96,20 @@ impl Erasures {
     pub fn start_scrub(
         self: &Arc<Self>,
         interval: Duration,
-        changes_keep: Duration,
+        change_retention: Duration,
     ) -> Option<TaskHandle> {
         if interval.is_zero() {
             return None;
         }
+
         let scrubber = Scrubber {
             erasures: Arc::clone(self),
             interval,
-            changes_keep,
+            changes_keep: change_retention,
             next_attempt: Instant::now(),
             outcome: Ok(()),
         };
+
         let period = interval.clamp(Duration::from_secs(1), CHECK_INTERVAL);
         let task = Task::new("erasure_scrub").every(period);
         Some(task.spawn(scrubber, |scrubber| Box::pin(scrubber.run())))
@@ -120,11 +122,11 @@ impl Scrubber {
             return Ok(Next::Scheduled);
         };
 
-        let began = Instant::now();
-        if began >= self.next_attempt {
+        let started_at = Instant::now();
+        if started_at >= self.next_attempt {
             let outcome = Box::pin(self.scrub(target)).await;
             self.outcome = outcome.map_err(|error| format!("cannot scrub erased data: {error:#}"));
-            let pause = end_of_pause(began, RETRY_PAUSE).duration_since(Instant::now());
+            let pause = end_of_pause(started_at, RETRY_PAUSE).duration_since(Instant::now());
             self.next_attempt = Instant::now() + pause.min(self.interval);
         }
         self.outcome.clone().map_err(TaskError::Failed)?;
@@ -147,8 +149,8 @@ impl Scrubber {
         let delay = self.changes_keep.saturating_add(3 * self.margin());
         let delay = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX);
         let now = self.erasures.cluster.0.clock.shared();
-        let trimmed = Timestamp::from_millis(now.millis().saturating_sub(delay));
-        self.erasures.log().due_scrub(trimmed, self.interval)
+        let trimmed_until = Timestamp::from_millis(now.millis().saturating_sub(delay));
+        self.erasures.log().due_scrub(trimmed_until, self.interval)
     }
 
     async fn scrub(&self, target: u64) -> Result<()> {

@@ -60,6 +60,7 @@ impl Erasures {
             outcome: Ok(()),
             clickhouse: ClickHousePurge::default(),
         };
+
         let task = Task::new("history_erasure")
             .every(INTERVAL)
             .on(Arc::clone(&self.wake));
@@ -68,8 +69,8 @@ impl Erasures {
 }
 
 /// Returns the earliest time to repeat work that has just ended.
-pub(super) fn end_of_pause(began: Instant, pause_min: Duration) -> Instant {
-    Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(pause_min, PURGE_INTERVAL)
+pub(super) fn end_of_pause(started_at: Instant, pause_min: Duration) -> Instant {
+    Instant::now() + (started_at.elapsed() * PAUSE_FACTOR).clamp(pause_min, PURGE_INTERVAL)
 }
 
 impl Purger {
@@ -78,6 +79,7 @@ impl Purger {
         if !erasures.is_supported() {
             return Ok(Next::Scheduled);
         }
+
         if let Err(error) = erasures.refresh().await {
             // Other alerts report a shard without an owner.
             tracing::debug!(%error, "cannot read the erasure log from its owner");
@@ -98,6 +100,7 @@ impl Purger {
         if Instant::now() >= due {
             self.outcome = self.purge_stores().await;
         }
+
         let mut outcome = self.outcome.clone().map_err(Error::msg);
         let progress = erasures.log().progress();
         if progress.purged < progress.recorded {
@@ -126,7 +129,7 @@ impl Purger {
         let map = cluster.0.control_plane.map();
         let progress = self.erasures.log().progress();
         let recorded = progress.recorded;
-        let began = Instant::now();
+        let started_at = Instant::now();
         // Dropped with this future, so that a long purge does not delay a shutdown.
         let running = Arc::new(());
 
@@ -136,12 +139,14 @@ impl Purger {
             let Some(store) = store.filter(|store| store.purged() < recorded) else {
                 continue;
             };
+
             let running = Arc::downgrade(&running);
-            let purged = spawn_blocking(move || store.purge(&|| running.strong_count() == 0)).await;
-            let purged = purged.unwrap_or_else(|panic| Err(panic.into()));
-            outcome = outcome.and(purged);
+            let result = spawn_blocking(move || store.purge(&|| running.strong_count() == 0)).await;
+            let result = result.unwrap_or_else(|panic| Err(panic.into()));
+            outcome = outcome.and(result);
+
             self.attempted = recorded;
-            self.next_retry = end_of_pause(began, RETRY_PAUSE);
+            self.next_retry = end_of_pause(started_at, RETRY_PAUSE);
             // The check of old erasures after a start must not delay the next one.
             if progress.purged < recorded {
                 self.next_purge = Instant::now() + PURGE_INTERVAL;
@@ -201,6 +206,7 @@ impl Purger {
         if Instant::now() < self.next_expiry {
             return Ok(());
         }
+
         let erasures = self.erasures.as_ref();
         let now = erasures.cluster.0.clock.shared();
         let last_older_than = |age: Duration| {
@@ -208,9 +214,10 @@ impl Purger {
             let purged = log.progress().purged;
             let old = log
                 .after(0)
-                .take_while(|one| one.number <= purged && now.since(one.cutoff) > age);
+                .take_while(|entry| entry.number <= purged && now.since(entry.cutoff) > age);
             old.last().map(|erasure| erasure.number)
         };
+
         let is_nearly_full = erasures.log().count() > ERASURES_MAX / 4 * 3;
         let expired = if is_nearly_full {
             last_older_than(RETENTION_MIN)
@@ -233,10 +240,10 @@ impl Purger {
         self.next_expiry = Instant::now() + RETRY_PAUSE;
         // Each call deletes one page.
         loop {
-            let before = erasures.log().progress().expired;
+            let previous = erasures.log().progress().expired;
             erasures.fleet.advance_erasures(0, expired).await?;
             erasures.refresh().await?;
-            if erasures.log().progress().expired == before {
+            if erasures.log().progress().expired == previous {
                 return Ok(());
             }
         }
@@ -260,12 +267,12 @@ async fn clear_devices(erasures: &Erasures, after: u64) -> u64 {
     let mut calls = Vec::new();
     for erasure in page {
         calls.push(async move {
-            let before = erasure.number - 1;
-            let cleared = timeout(INTERVAL, erasures.fleet.clear_erased_device(erasure)).await;
-            if matches!(cleared, Ok(Ok(()))) {
+            let previous_position = erasure.number - 1;
+            let result = timeout(INTERVAL, erasures.fleet.clear_erased_device(erasure)).await;
+            if matches!(result, Ok(Ok(()))) {
                 end
             } else {
-                before
+                previous_position
             }
         });
     }

@@ -65,6 +65,7 @@ impl RunState<'_> {
         if step.error.is_none() {
             active.meter.record_message(is_match);
         }
+
         let mut started = match result {
             Ok(None) => return true,
             Err(error) => vec![reject("Sql", "", error)],
@@ -81,6 +82,7 @@ impl RunState<'_> {
                 Err(error) => vec![reject("Loop", &step.message.topic, error)],
             },
         };
+
         started.retain_mut(is_unfinished_or_failed);
         if !started.is_empty() {
             self.watch(firing, started);
@@ -179,6 +181,7 @@ impl RunState<'_> {
                 record,
             )
         });
+
         started.unwrap_or_else(|error| match &action.sink {
             Some(sink) => reject(SINK, sink.as_str(), error),
             None => reject(REPUBLISH, "", error),
@@ -202,6 +205,7 @@ impl RunState<'_> {
         if self.is_untraced && !is_ingest && message.topic.starts_with('$') {
             Self::limit_untraced(firing, &message.topic)?;
         }
+
         if let Some(record) = record {
             let properties = message.properties.get_or_insert_default();
             properties

@@ -34,23 +34,23 @@ impl Claims {
         if claim == "email" && self.is_email_verified() == Some(false) {
             return None;
         }
-        let whole = self.0.get(claim);
-        whole.or_else(|| {
+        let exact = self.0.get(claim);
+        exact.or_else(|| {
             let (first, rest) = claim.split_once('.')?;
             let inner = self.0.get(first)?;
             rest.split('.')
-                .try_fold(inner, |value, member| value.get(member))
+                .try_fold(inner, |value, field| value.get(field))
         })
     }
 
     /// `None` if the provider omits the claim. Cognito and Apple send a string instead of a boolean.
     fn is_email_verified(&self) -> Option<bool> {
-        let said = self
+        let value = self
             .0
             .get("email_verified")
-            .filter(|said| !said.is_null())?;
+            .filter(|value| !value.is_null())?;
         let is_true = |text: &str| text.eq_ignore_ascii_case("true");
-        Some(said.as_bool() == Some(true) || said.as_str().is_some_and(is_true))
+        Some(value.as_bool() == Some(true) || value.as_str().is_some_and(is_true))
     }
 
     /// Returns `true` if the claim that decides the roles is present. An email address counts only
@@ -64,39 +64,41 @@ impl Claims {
     }
 
     /// Validates the nonce and the authorized party (OpenID Connect Core 1.0, 3.1.3.7).
-    pub(super) fn check(&self, nonce: &str, client: &str) -> Result<(), OidcError> {
-        let word = |why: &str| Err(OidcError::InvalidToken(why.to_owned()));
+    pub(super) fn check(&self, nonce: &str, client_id: &str) -> Result<(), OidcError> {
+        let invalid = |reason: &str| Err(OidcError::InvalidToken(reason.to_owned()));
         if self.text("nonce") != Some(nonce) {
-            return word("it belongs to another login");
+            return invalid("it belongs to another login");
         }
         let is_shared = self.0.get("aud").and_then(Value::as_array);
         let is_shared = is_shared.is_some_and(|clients| clients.len() > 1);
         match self.text("azp") {
-            Some(party) if party != client => word("it is for another client"),
-            None if is_shared => word("it does not say for which client it is"),
+            Some(party) if party != client_id => invalid("it is for another client"),
+            None if is_shared => invalid("it does not say for which client it is"),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Merges userinfo claims for the same subject. Signed claims take precedence.
-    pub(super) fn merge_userinfo(&mut self, more: Self) -> Result<(), OidcError> {
-        if more.text("sub") != self.text("sub") {
+    pub(super) fn merge_userinfo(&mut self, userinfo: Self) -> Result<(), OidcError> {
+        if userinfo.text("sub") != self.text("sub") {
             return Err(OidcError::Provider(
                 "it names two different users".to_owned(),
             ));
         }
-        let mut more = more;
+
+        let mut userinfo = userinfo;
         // `email_verified` applies only to the address from the same source.
         if self
             .0
             .get("email")
-            .is_some_and(|own| Some(own) != more.0.get("email"))
+            .is_some_and(|email| Some(email) != userinfo.0.get("email"))
         {
-            more.0.remove("email_verified");
+            userinfo.0.remove("email_verified");
         } else if !self.0.contains_key("email") {
             self.0.remove("email_verified");
         }
-        for (name, value) in more.0 {
+
+        for (name, value) in userinfo.0 {
             self.0.entry(name).or_insert(value);
         }
         Ok(())
@@ -105,8 +107,8 @@ impl Claims {
     /// Returns the values of a claim that is a string or a list of strings.
     fn strings(&self, claim: &str) -> Vec<&str> {
         match self.get(claim) {
-            Some(Value::String(word)) => vec![word],
-            Some(Value::Array(words)) => words.iter().filter_map(Value::as_str).collect(),
+            Some(Value::String(text)) => vec![text],
+            Some(Value::Array(items)) => items.iter().filter_map(Value::as_str).collect(),
             Some(_) | None => Vec::new(),
         }
     }
@@ -121,21 +123,26 @@ impl OidcUser {
         let subject = claims.text("sub").unwrap_or_default();
         let names = [settings.name_claim.as_str(), "email", "sub"].into_iter();
         let names = names.filter_map(|claim| claims.text(claim));
-        let mut fit = names.clone().filter_map(User::parse_name);
-        let refused = |why: String| {
-            let who = names.clone().next().unwrap_or(subject).to_owned();
-            let why = why.into();
-            Err(AuthenticationError::LoginForbidden { who, why })
+        let mut valid_names = names.clone().filter_map(User::parse_name);
+        let forbidden = |reason: String| {
+            let user_name = names.clone().next().unwrap_or(subject).to_owned();
+            let reason = reason.into();
+            Err(AuthenticationError::LoginForbidden {
+                who: user_name,
+                why: reason,
+            })
         };
-        let Some(name) = fit.next() else {
-            return refused(
+        let Some(name) = valid_names.next() else {
+            return forbidden(
                 "the identity provider sent no name that is a valid user name in Umbel".to_owned(),
             );
         };
+
         if settings.groups_claim == "email" && !claims.has_groups("email") {
-            let why = "the identity provider does not confirm that your email address is verified (`email_verified`): verify it there, and log in again";
-            return refused(why.to_owned());
+            let reason = "the identity provider does not confirm that your email address is verified (`email_verified`): verify it there, and log in again";
+            return forbidden(reason.to_owned());
         }
+
         let groups = claims.strings(&settings.groups_claim);
         let roles = groups
             .iter()
@@ -143,12 +150,13 @@ impl OidcUser {
         let mut roles: Vec<Name> = roles.flatten().cloned().collect();
         roles.sort();
         roles.dedup();
+
         if roles.is_empty() {
             let claim = &settings.groups_claim;
-            let is_elsewhere = claims
+            let is_distributed_claim = claims
                 .get("_claim_names")
                 .is_some_and(|names| names.get(claim).is_some());
-            return refused(if is_elsewhere {
+            return forbidden(if is_distributed_claim {
                 format!(
                     "you are in more groups than the provider puts into `{claim}`: configure it to send only those of this application"
                 )
@@ -161,6 +169,7 @@ impl OidcUser {
                     .to_owned()
             });
         }
+
         let full_name = claims.text("name").map(|name| {
             let name = name.chars().filter(|c| !c.is_control());
             name.take(FULL_NAME_CHARACTERS).collect::<String>()
@@ -172,7 +181,7 @@ impl OidcUser {
             full_name: full_name.filter(|name| !name.trim().is_empty()),
             email: claims
                 .text("email")
-                .filter(|mail| User::is_email_address(mail))
+                .filter(|email| User::is_email_address(email))
                 .map(str::to_owned),
             roles,
         })
@@ -199,9 +208,11 @@ mod tests {
             (json!(0), false),
             (Value::Null, false),
         ] {
-            let said = claims(json!({ "email": "anna@example.com", "email_verified": flag }));
-            assert_eq!(said.has_groups("email"), expected, "{flag}");
+            let email_claims =
+                claims(json!({ "email": "anna@example.com", "email_verified": flag }));
+            assert_eq!(email_claims.has_groups("email"), expected, "{flag}");
         }
+
         let mut token = claims(json!({ "sub": "1", "email": "anna@example.com" }));
         let other = json!({ "sub": "1", "email": "eve@example.com", "email_verified": true });
         assert!(token.merge_userinfo(claims(other)).is_ok() && !token.has_groups("email"));

@@ -46,55 +46,62 @@ impl ProviderClient {
 
     pub(super) async fn get<T: DeserializeOwned>(
         &self,
-        place: &str,
+        url: &str,
         authorization: Option<&str>,
     ) -> Result<T, OidcError> {
-        self.send(Request::get(place), place, authorization, String::new())
+        self.send(Request::get(url), url, authorization, String::new())
             .await
     }
 
     /// Sends a form.
     pub(super) async fn post<T: DeserializeOwned>(
         &self,
-        place: &str,
+        url: &str,
         authorization: Option<&str>,
         form: String,
     ) -> Result<T, OidcError> {
-        let request = Request::post(place);
+        let request = Request::post(url);
         let request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-        self.send(request, place, authorization, form).await
+        self.send(request, url, authorization, form).await
     }
 
     async fn send<T: DeserializeOwned>(
         &self,
         mut request: hyper::http::request::Builder,
-        place: &str,
+        url: &str,
         authorization: Option<&str>,
         body: String,
     ) -> Result<T, OidcError> {
-        let failed = |why: String| OidcError::Provider(format!("{place}: {why}"));
+        let provider_error = |reason: String| OidcError::Provider(format!("{url}: {reason}"));
         if let Some(authorization) = authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }
         let request = request.header(header::ACCEPT, "application/json");
         let request = request.body(Full::from(body));
-        let request = request.map_err(|error| failed(error.to_string()))?;
-        let (status, body) = self.0.fetch(request, BOUNDS).await.map_err(failed)?;
+        let request = request.map_err(|error| provider_error(error.to_string()))?;
+
+        let (status, body) = self
+            .0
+            .fetch(request, BOUNDS)
+            .await
+            .map_err(provider_error)?;
         if !status.is_success() {
-            let refusal: OauthErrorResponse = serde_json::from_slice(&body).unwrap_or_default();
-            if refusal.error == "invalid_grant" {
-                let why = "the authorization code was already used or has expired; log in again";
-                return Err(OidcError::InvalidToken(why.to_owned()));
+            let oauth_error: OauthErrorResponse = serde_json::from_slice(&body).unwrap_or_default();
+            if oauth_error.error == "invalid_grant" {
+                let reason = "the authorization code was already used or has expired; log in again";
+                return Err(OidcError::InvalidToken(reason.to_owned()));
             }
-            let words = format!("{} {}", refusal.error, refusal.error_description);
-            let words: String = words.trim().chars().take(ERROR_CHARACTERS_MAX).collect();
-            return Err(failed(
-                format!("{status} {}", escape_text(&words))
+            let message = format!("{} {}", oauth_error.error, oauth_error.error_description);
+            let message: String = message.trim().chars().take(ERROR_CHARACTERS_MAX).collect();
+            return Err(provider_error(
+                format!("{status} {}", escape_text(&message))
                     .trim_end()
                     .to_owned(),
             ));
         }
-        serde_json::from_slice(&body).map_err(|error| failed(format!("invalid response: {error}")))
+
+        serde_json::from_slice(&body)
+            .map_err(|error| provider_error(format!("invalid response: {error}")))
     }
 }
 
@@ -105,8 +112,8 @@ pub(super) fn encode_form(fields: &[(&str, &str)]) -> String {
 }
 
 /// Builds the HTTP Basic header for client authentication (RFC 6749, 2.3.1).
-pub(super) fn basic_auth(client: &str, secret: &str) -> String {
+pub(super) fn basic_auth(client_id: &str, secret: &str) -> String {
     let escaped = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-    let both = format!("{}:{}", escaped(client), escaped(secret));
-    format!("Basic {}", STANDARD.encode(both))
+    let credentials = format!("{}:{}", escaped(client_id), escaped(secret));
+    format!("Basic {}", STANDARD.encode(credentials))
 }

@@ -90,6 +90,7 @@ impl Oidc {
         let letters = rand::rng().sample_iter(Alphanumeric);
         let secret: String = letters.take(SECRET_CHARACTERS).map(char::from).collect();
         let login = LoginSecret(&secret);
+
         let metadata = self.run_step(self.metadata()).await?;
         let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, login.verifier().as_bytes()));
         let query = client::encode_form(&[
@@ -102,11 +103,12 @@ impl Oidc {
             ("code_challenge", &challenge),
             ("code_challenge_method", "S256"),
         ]);
-        let page = metadata.authorization_endpoint;
-        let joint = if page.contains('?') { '&' } else { '?' };
+
+        let endpoint = metadata.authorization_endpoint;
+        let separator = if endpoint.contains('?') { '&' } else { '?' };
         Ok(Authorization {
             state: login.state(),
-            url: format!("{page}{joint}{query}"),
+            url: format!("{endpoint}{separator}{query}"),
             secret: Secret::new(secret),
         })
     }
@@ -119,8 +121,8 @@ impl Oidc {
     ) -> Result<OidcUser, AuthenticationError> {
         let login = LoginSecret(callback.secret.reveal());
         if login.state() != callback.state {
-            let why = "your browser started another login, not this one; log in again";
-            return Err(AuthenticationError::Unauthenticated(why.into()));
+            let reason = "your browser started another login, not this one; log in again";
+            return Err(AuthenticationError::Unauthenticated(reason.into()));
         }
         let claims = self.run_step(self.claims(callback, &login, now)).await?;
         OidcUser::from_claims(&claims, &self.settings)
@@ -132,29 +134,35 @@ impl Oidc {
         step: impl Future<Output = Result<T, OidcError>>,
     ) -> Result<T, AuthenticationError> {
         let busy = |_full| AuthenticationError::Throttled(Duration::from_secs(1));
-        let _place = self.places.try_acquire().map_err(busy)?;
-        let done = timeout(STEP_TIMEOUT, step).await;
-        let failure = match done {
-            Ok(Ok(done)) => return Ok(done),
-            Ok(Err(failure)) => failure,
+        let _permit = self.places.try_acquire().map_err(busy)?;
+
+        let result = timeout(STEP_TIMEOUT, step).await;
+        let error = match result {
+            Ok(Ok(result)) => return Ok(result),
+            Ok(Err(error)) => error,
             Err(_elapsed) => OidcError::Provider("no answer in time".to_owned()),
         };
+
         let issuer = &self.settings.issuer;
-        match failure {
-            OidcError::Provider(why) => {
-                tracing::warn!(issuer, why, "a request to the identity provider failed");
-                Err(AuthenticationError::Provider(format!(
-                    "the identity provider {issuer}: {why}"
-                )))
-            },
-            OidcError::InvalidToken(why) => {
+        match error {
+            OidcError::Provider(reason) => {
                 tracing::warn!(
                     issuer,
-                    why,
+                    why = reason,
+                    "a request to the identity provider failed"
+                );
+                Err(AuthenticationError::Provider(format!(
+                    "the identity provider {issuer}: {reason}"
+                )))
+            },
+            OidcError::InvalidToken(reason) => {
+                tracing::warn!(
+                    issuer,
+                    why = reason,
                     "the identity provider's response failed validation"
                 );
                 Err(AuthenticationError::Unauthenticated(
-                    format!("the identity provider's ID token is invalid: {why}").into(),
+                    format!("the identity provider's ID token is invalid: {reason}").into(),
                 ))
             },
         }
@@ -162,8 +170,8 @@ impl Oidc {
 
     async fn metadata(&self) -> Result<Metadata, OidcError> {
         let issuer = &self.settings.issuer;
-        let place = format!("{issuer}/.well-known/openid-configuration");
-        let metadata: Metadata = self.web.get(&place, None).await?;
+        let url = format!("{issuer}/.well-known/openid-configuration");
+        let metadata: Metadata = self.web.get(&url, None).await?;
         // The discovery document must name the configured issuer.
         if metadata.issuer.trim_end_matches('/') == issuer {
             Ok(metadata)
@@ -183,10 +191,11 @@ impl Oidc {
         let tokens = self.exchange(&metadata, callback, login).await?;
         // Fetch the keys after the token, so that they include its signing key.
         let keys: Keys = self.web.get(&metadata.jwks_uri, None).await?;
-        let client = &self.settings.client_id;
+
+        let client_id = &self.settings.client_id;
         let expected = ExpectedClaims {
             issuer: &metadata.issuer,
-            audience: client,
+            audience: client_id,
             audience_claim: "aud",
             now,
         };
@@ -196,22 +205,25 @@ impl Oidc {
             .verify(&KeySet::new(&keys.keys))
             .map_err(|error| OidcError::InvalidToken(error.to_string()))?;
         let mut claims = Claims(verified.as_object().cloned().unwrap_or_default());
-        claims.check(&login.nonce(), client)?;
+        claims.check(&login.nonce(), client_id)?;
+
         // Some providers return groups or names only from the userinfo endpoint.
         let has_groups = claims.has_groups(&self.settings.groups_claim);
         if (!has_groups || claims.get(&self.settings.name_claim).is_none())
-            && let (Some(place), Some(token)) = (&metadata.userinfo_endpoint, &tokens.access_token)
+            && let (Some(url), Some(token)) = (&metadata.userinfo_endpoint, &tokens.access_token)
         {
-            match self.web.get(place, Some(&format!("Bearer {token}"))).await {
-                Ok(more) => claims.merge_userinfo(Claims(more))?,
+            match self.web.get(url, Some(&format!("Bearer {token}"))).await {
+                Ok(userinfo) => claims.merge_userinfo(Claims(userinfo))?,
                 // Only the name is missing, and the address or the subject can replace it.
-                Err(OidcError::Provider(why) | OidcError::InvalidToken(why)) if has_groups => {
+                Err(OidcError::Provider(reason) | OidcError::InvalidToken(reason))
+                    if has_groups =>
+                {
                     tracing::info!(
-                        why,
+                        why = reason,
                         "the userinfo request failed; the login uses the ID token only"
                     );
                 },
-                Err(failure) => return Err(failure),
+                Err(error) => return Err(error),
             }
         }
         Ok(claims)
@@ -224,7 +236,8 @@ impl Oidc {
         callback: &Callback,
         login: &LoginSecret<'_>,
     ) -> Result<Tokens, OidcError> {
-        let (redirect_uri, verifier) = (self.redirect_uri(&callback.origin), login.verifier());
+        let redirect_uri = self.redirect_uri(&callback.origin);
+        let verifier = login.verifier();
         let client = self.settings.client_id.as_str();
         let mut form = vec![
             ("grant_type", "authorization_code"),
@@ -232,8 +245,10 @@ impl Oidc {
             ("redirect_uri", redirect_uri.as_str()),
             ("code_verifier", verifier.as_str()),
         ];
+
         let methods = &metadata.token_endpoint_auth_methods_supported;
-        let is_basic = methods.is_empty() || methods.iter().any(|one| one == "client_secret_basic");
+        let is_basic =
+            methods.is_empty() || methods.iter().any(|method| method == "client_secret_basic");
         let mut basic = None;
         match &self.settings.client_secret {
             Some(secret) if is_basic => basic = Some(client::basic_auth(client, secret.reveal())),
@@ -242,6 +257,7 @@ impl Oidc {
             },
             None => form.push(("client_id", client)),
         }
+
         let form = client::encode_form(&form);
         self.web
             .post(&metadata.token_endpoint, basic.as_deref(), form)
@@ -258,8 +274,8 @@ impl Oidc {
 struct LoginSecret<'a>(&'a str);
 
 impl LoginSecret<'_> {
-    fn derived(&self, what: &str) -> String {
-        hex::encode(hash_secret(&format!("{what} {}", self.0)))
+    fn derived(&self, purpose: &str) -> String {
+        hex::encode(hash_secret(&format!("{purpose} {}", self.0)))
     }
 
     /// Returned in the callback URL.
