@@ -20,6 +20,7 @@ pub fn certificates_only(certificates: &[CertificateDer<'_>]) -> Vec<u8> {
                     writer.next().write_sequence(|writer| {
                         writer.next().write_oid(&oid(DATA));
                     });
+
                     writer
                         .next()
                         .write_tagged_implicit(Tag::context(0), |writer| {

@@ -124,26 +124,32 @@ impl CertificateAuthority {
     pub fn load(folder: &Path) -> Result<Self, PkiError> {
         let path = folder.join(CERTIFICATE_FILE);
         let key_path = folder.join(KEY_FILE);
-        let parse = |path: &Path, detail: String| PkiError::Parse {
+        let parse_error = |path: &Path, detail: String| PkiError::Parse {
             path: path.to_owned(),
             detail,
         };
-        let text = |path: &Path| {
-            String::from_utf8(files::read(path)?).map_err(|e| parse(path, format!("not text: {e}")))
+        let read_text = |path: &Path| {
+            String::from_utf8(files::read(path)?)
+                .map_err(|e| parse_error(path, format!("not text: {e}")))
         };
-        let certificate = text(&path)?;
-        let key: KeyPair =
-            keys::read_key(&text(&key_path)?).map_err(|e| parse(&key_path, e.to_string()))?;
+
+        let certificate = read_text(&path)?;
+        let key: KeyPair = keys::read_key(&read_text(&key_path)?)
+            .map_err(|e| parse_error(&key_path, e.to_string()))?;
+
         // The file may be a bundle, like `tls.ca`. Use the certificate that matches the key.
-        let its_key = key.subject_public_key_info();
-        let all = load_certificates(&path)?;
-        let own = all.iter().find(|one| public_key(one) == its_key);
-        let own = own.ok_or_else(|| {
+        let key_info = key.subject_public_key_info();
+        let bundle = load_certificates(&path)?;
+        let matching = bundle
+            .iter()
+            .find(|candidate| public_key(candidate) == key_info);
+        let matching = matching.ok_or_else(|| {
             let key_path = key_path.display();
-            parse(&path, format!("no certificate here belongs to {key_path}"))
+            parse_error(&path, format!("no certificate here belongs to {key_path}"))
         })?;
-        let own = SignedCertificate::from_certificate(own);
-        let signer = Signer::new(own, key).map_err(|e| parse(&path, e.to_string()))?;
+
+        let matching = SignedCertificate::from_certificate(matching);
+        let signer = Signer::new(matching, key).map_err(|e| parse_error(&path, e.to_string()))?;
         Ok(Self {
             signer,
             certificate,
@@ -187,10 +193,10 @@ impl CertificateAuthority {
     pub fn sign_device(
         &self,
         device: &DeviceId,
-        request: &SigningRequest,
+        csr: &SigningRequest,
         now: Timestamp,
     ) -> Result<SignedCertificate, PkiError> {
-        let signed = self.signer.sign_device(device, request, TEN_YEARS, now);
+        let signed = self.signer.sign_device(device, csr, TEN_YEARS, now);
         Ok(signed?)
     }
 
@@ -211,12 +217,12 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<CertificateWithKey, PkiError> {
         let common_name = names.first().map_or("umbel", String::as_str);
-        let others = names.iter().map(|name| alternative_name(name));
-        let others = others.collect::<Result<_, _>>()?;
+        let alt_names = names.iter().map(|name| alternative_name(name));
+        let alt_names = alt_names.collect::<Result<_, _>>()?;
         let key = NewKey::generate(kind)?;
         let issued = self
             .signer
-            .issue_server(others, common_name, key, (SERVER_VALIDITY, now));
+            .issue_server(alt_names, common_name, key, (SERVER_VALIDITY, now));
         Ok(issued?.into())
     }
 }
@@ -244,6 +250,7 @@ fn alternative_name(name: &str) -> Result<SanType, PkiError> {
     if let Ok(address) = name.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(address));
     }
+
     // The library accepts any ASCII text, such as a URL, a port or a comma-separated list, but
     // clients would reject the certificate.
     let host = name.strip_prefix("*.").unwrap_or(name);

@@ -31,28 +31,32 @@ impl Signer {
     /// serial number.
     pub fn revocation_list(
         &self,
-        refused: &[CrlEntry],
+        entries: &[CrlEntry],
         now: Timestamp,
     ) -> Result<Vec<u8>, SignerError> {
-        let listed = refused.iter().filter_map(|one| {
+        let revoked = entries.iter().filter_map(|entry| {
             Some(RevokedCertParams {
-                serial_number: SerialNumber::from(decode_hex(&one.serial)?),
-                revocation_time: to_datetime(one.since),
-                reason_code: one.is_on_hold.then_some(RevocationReason::CertificateHold),
+                serial_number: SerialNumber::from(decode_hex(&entry.serial)?),
+                revocation_time: to_datetime(entry.since),
+                reason_code: entry
+                    .is_on_hold
+                    .then_some(RevocationReason::CertificateHold),
                 invalidity_date: None,
             })
         });
-        let list = CertificateRevocationListParams {
+
+        let params = CertificateRevocationListParams {
             this_update: to_datetime(now),
             next_update: to_datetime(now + CRL_VALIDITY),
             // Any node can sign a CRL. The time increases without coordination.
             crl_number: SerialNumber::from(now.seconds()),
             issuing_distribution_point: None,
-            revoked_certs: listed.collect(),
+            revoked_certs: revoked.collect(),
             key_identifier_method: key_identifier(&self.certificate().der),
         };
+
         // The issuer follows the version and the algorithm.
-        self.as_issuer(list.signed_by(self.issuer())?.der(), 2)
+        self.as_issuer(params.signed_by(self.issuer())?.der(), 2)
     }
 }
 
@@ -64,17 +68,17 @@ pub fn revocation_list_pem(list: &[u8]) -> String {
 /// Uses the key identifier from the CA certificate, because verifiers compare the two.
 fn key_identifier(certificate: &CertificateDer<'_>) -> KeyIdMethod {
     let parsed = X509Certificate::from_der(certificate).ok();
-    let said = parsed.and_then(|(_, parsed)| {
+    let key_id = parsed.and_then(|(_, parsed)| {
         let mut extensions = parsed.extensions().iter();
-        extensions.find_map(|one| {
-            if let ParsedExtension::SubjectKeyIdentifier(key) = one.parsed_extension() {
+        extensions.find_map(|extension| {
+            if let ParsedExtension::SubjectKeyIdentifier(key) = extension.parsed_extension() {
                 Some(key.0.to_vec())
             } else {
                 None
             }
         })
     });
-    said.map_or(KeyIdMethod::Sha256, KeyIdMethod::PreSpecified)
+    key_id.map_or(KeyIdMethod::Sha256, KeyIdMethod::PreSpecified)
 }
 
 fn decode_hex(hex: &str) -> Option<Vec<u8>> {

@@ -67,15 +67,17 @@ impl SigningRequest {
         if bytes.len() > BYTES_MAX {
             return Err(CsrError::Malformed);
         }
+
         let der = match bytes {
             [0x30, (0x80..), ..] => bytes.to_vec(),
-            _ => decoded(std::str::from_utf8(bytes).map_err(|_binary| CsrError::Malformed)?)?,
+            _ => decoded(std::str::from_utf8(bytes).map_err(|_not_utf8| CsrError::Malformed)?)?,
         };
         let parsed = X509CertificationRequest::from_der(&der);
-        let (rest, parsed) = parsed.map_err(|_foreign| CsrError::Malformed)?;
+        let (rest, parsed) = parsed.map_err(|_error| CsrError::Malformed)?;
         if !rest.is_empty() {
             return Err(CsrError::Malformed);
         }
+
         let info = &parsed.certification_request_info;
         let key = validate_key(&info.subject_pki)?;
         parsed.verify_signature().map_err(|error| {
@@ -85,6 +87,7 @@ impl SigningRequest {
                 CsrError::Signature
             }
         })?;
+
         Ok(Self {
             key,
             common_name: common_name(&info.subject),
@@ -97,7 +100,7 @@ impl SigningRequest {
     /// TLS handshake.
     pub fn from_certificate(certificate: &CertificateDer<'_>) -> Result<Self, CsrError> {
         let parsed = X509Certificate::from_der(certificate);
-        let (_, parsed) = parsed.map_err(|_foreign| CsrError::Malformed)?;
+        let (_, parsed) = parsed.map_err(|_error| CsrError::Malformed)?;
         Ok(Self {
             key: validate_key(parsed.public_key())?,
             common_name: common_name(parsed.subject()),
@@ -161,17 +164,17 @@ fn common_name(subject: &x509::X509Name<'_>) -> Option<String> {
 
 /// Returns the attributes that policies can read, except the common name.
 fn other_attributes(subject: &x509::X509Name<'_>) -> Vec<(Vec<u64>, String)> {
-    let known = NAME_ATTRIBUTES
+    let attribute_types = NAME_ATTRIBUTES
         .iter()
         .filter(|(_, name)| *name != "CommonName");
-    let found = known.filter_map(|(oid, _)| {
+    let attributes = attribute_types.filter_map(|(oid, _)| {
         let first = subject
             .iter_attributes()
-            .find(|one| one.attr_type().to_id_string() == *oid)?;
+            .find(|attribute| attribute.attr_type().to_id_string() == *oid)?;
         let numbers = oid.split('.').filter_map(|number| number.parse().ok());
         Some((numbers.collect(), first.as_str().ok()?.to_owned()))
     });
-    found.collect()
+    attributes.collect()
 }
 
 /// Decodes the base64 between the PEM markers, or the whole text if it has none.
@@ -184,9 +187,9 @@ fn decoded(text: &str) -> Result<Vec<u8>, CsrError> {
         Some((_, body)) => body.split("-----").next().unwrap_or_default(),
         None => text,
     };
-    let digits: String = body.chars().filter(|c| !c.is_whitespace()).collect();
-    let decoded = BASE64.decode(digits);
-    decoded.map_err(|_foreign| CsrError::Malformed)
+    let encoded: String = body.chars().filter(|c| !c.is_whitespace()).collect();
+    let decoded = BASE64.decode(encoded);
+    decoded.map_err(|_error| CsrError::Malformed)
 }
 
 /// Checks that a client could connect with this key.
@@ -197,8 +200,9 @@ fn validate_key(key: &x509::SubjectPublicKeyInfo<'_>) -> Result<SubjectPublicKey
             return Err(CsrError::Key(format!("RSA of {bits} bits")));
         }
     }
-    let known = SubjectPublicKeyInfo::from_der(key.raw);
-    known.map_err(|_foreign| {
+
+    let parsed = SubjectPublicKeyInfo::from_der(key.raw);
+    parsed.map_err(|_error| {
         let parameters = key.algorithm.parameters.as_ref();
         let curve = parameters.and_then(|parameters| parameters.as_oid().ok());
         let oid = curve.unwrap_or_else(|| key.algorithm.algorithm.clone());

@@ -21,7 +21,7 @@ impl DeviceKey {
     pub fn load_or_create(path: &Path, device: &DeviceId, kind: KeyKind) -> Result<Self, PkiError> {
         let key = if path.exists() {
             let text = String::from_utf8_lossy(&files::read(path)?).into_owned();
-            keys::read_key(&text).map_err(|_foreign| PkiError::Parse {
+            keys::read_key(&text).map_err(|_error| PkiError::Parse {
                 path: path.to_owned(),
                 detail: SignerError::Key.to_string(),
             })?
@@ -30,6 +30,7 @@ impl DeviceKey {
             files::write(path, &key.serialize_pem(), true)?;
             key
         };
+
         Ok(Self {
             key,
             device: device.clone(),
@@ -53,8 +54,8 @@ impl DeviceKey {
         params
             .distinguished_name
             .push(DnType::CommonName, self.device.as_str());
-        let request = params.serialize_request(&self.key);
-        let pem = request.and_then(|request| request.pem());
+        let csr = params.serialize_request(&self.key);
+        let pem = csr.and_then(|csr| csr.pem());
         Ok(pem.map_err(SignerError::Sign)?)
     }
 }
@@ -79,13 +80,13 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let device = DeviceId::parse("cam-1").unwrap();
         let path = folder.path().join("certs/device.key");
-        let asked = |kind| {
+        let key_after_csr = |kind| {
             let key = DeviceKey::load_or_create(&path, &device, kind).unwrap();
-            let request = key.create_csr().unwrap();
-            let read = SigningRequest::read(request.as_bytes()).unwrap();
-            assert_eq!(read.common_name(), Some("cam-1"));
+            let csr = key.create_csr().unwrap();
+            let parsed = SigningRequest::read(csr.as_bytes()).unwrap();
+            assert_eq!(parsed.common_name(), Some("cam-1"));
             key.key.serialize_pem()
         };
-        assert_eq!(asked(KeyKind::P384), asked(KeyKind::P256));
+        assert_eq!(key_after_csr(KeyKind::P384), key_after_csr(KeyKind::P256));
     }
 }

@@ -15,6 +15,7 @@ pub fn certificate_fields(certificate: &CertificateDer<'_>) -> Vec<(String, Stri
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
         return Vec::new();
     };
+
     let mut fields = vec![
         ("SerialNumber".to_owned(), parsed.serial.to_string()),
         ("Id".to_owned(), crate::identity::sha256_hex(certificate)),
@@ -22,13 +23,16 @@ pub fn certificate_fields(certificate: &CertificateDer<'_>) -> Vec<(String, Stri
     for (party, name) in [("Subject", parsed.subject()), ("Issuer", parsed.issuer())] {
         fields.extend(name.iter_attributes().filter_map(|attribute| {
             let oid = attribute.attr_type().to_id_string();
-            let (_, field) = NAME_ATTRIBUTES.iter().find(|(known, _)| *known == oid)?;
+            let (_, field) = NAME_ATTRIBUTES
+                .iter()
+                .find(|(known_oid, _)| *known_oid == oid)?;
             Some((
                 format!("{party}.{field}"),
                 attribute.as_str().ok()?.to_owned(),
             ))
         }));
     }
+
     for extension in parsed.extensions() {
         let (party, names) = if let ParsedExtension::SubjectAlternativeName(names) =
             extension.parsed_extension()

@@ -44,6 +44,7 @@ pub fn load_key(path: &Path) -> Result<PrivateKeyDer<'static>, PkiError> {
                       decrypt it with `openssl pkey -in FILE -out PLAIN`";
         return Err(parse_error(path, detail.to_owned()));
     }
+
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
         let is_absent = matches!(error, pem::Error::NoItemsFound);
         let absent = "the file holds no private key".to_owned();
@@ -67,8 +68,8 @@ fn describe_pem_error(error: &pem::Error) -> String {
             "the file ends before its line `{marker}`: check that it was copied completely"
         );
     }
-    if let pem::Error::IllegalSectionStart { line: begun } = error {
-        return format!("`{}` does not begin a valid PEM section", line(begun));
+    if let pem::Error::IllegalSectionStart { line: start_line } = error {
+        return format!("`{}` does not begin a valid PEM section", line(start_line));
     }
     error.to_string()
 }
@@ -82,14 +83,16 @@ fn parse_error(path: &Path, detail: String) -> PkiError {
 
 /// Reads a PEM file in any text encoding. `convert` is the command to suggest if the file is
 /// binary.
-fn read_pem(path: &Path, convert: &str) -> Result<String, PkiError> {
+fn read_pem(path: &Path, convert_command: &str) -> Result<String, PkiError> {
     let bytes = read(path)?;
     // An ASN.1 SEQUENCE indicates DER or PKCS #12.
     if let [0x30, (0x80..), ..] = *bytes {
-        let detail =
-            format!("the file is binary and not PEM; `{convert} -in FILE -out PEM` converts DER");
+        let detail = format!(
+            "the file is binary and not PEM; `{convert_command} -in FILE -out PEM` converts DER"
+        );
         return Err(parse_error(path, detail));
     }
+
     match text::decode(&bytes) {
         Ok(text) => Ok(text.into_owned()),
         // Comments may use any code page. The PEM data itself is ASCII.
@@ -117,30 +120,32 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
 }
 
 /// Replaces a file atomically. A `secret` file gets owner-only permissions.
-pub(crate) fn write(path: &Path, text: &str, secret: bool) -> Result<(), PkiError> {
-    replace(path, text, secret).map_err(|source| PkiError::File {
+pub(crate) fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), PkiError> {
+    replace(path, text, is_secret).map_err(|source| PkiError::File {
         path: path.to_owned(),
         source,
     })
 }
 
-fn replace(path: &Path, text: &str, secret: bool) -> io::Result<()> {
+fn replace(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
     let folder = path.parent().unwrap_or_else(|| Path::new("."));
     fs::create_dir_all(folder)?;
-    let draft = path.with_extension("draft");
+    let temp_path = path.with_extension("draft");
     // A temporary file left by a crash may be world-readable, and would keep its permissions.
-    match fs::remove_file(&draft) {
+    match fs::remove_file(&temp_path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {},
     }
+
     let mut options = OpenOptions::new();
     options
         .write(true)
         .create_new(true)
-        .mode(if secret { 0o600 } else { 0o644 });
-    let mut file = options.open(&draft)?;
+        .mode(if is_secret { 0o600 } else { 0o644 });
+    let mut file = options.open(&temp_path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
-    fs::rename(&draft, path)?;
+
+    fs::rename(&temp_path, path)?;
     fs::File::open(folder)?.sync_all()
 }

@@ -39,6 +39,7 @@ impl CertificateIdentity {
         let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
             return Err(CertificateIdentityError::Malformed);
         };
+
         let mut names = parsed.subject().iter_common_name();
         let (Some(name), None) = (names.next(), names.next()) else {
             return Err(CertificateIdentityError::NoCommonName);
@@ -46,6 +47,7 @@ impl CertificateIdentity {
         let Ok(common_name) = name.as_str() else {
             return Err(CertificateIdentityError::NoCommonName);
         };
+
         Ok(Self {
             certificate_id: sha256_hex(certificate),
             common_name: common_name.to_owned(),

@@ -12,17 +12,15 @@ pub fn certificate_id(certificate: &CertificateDer<'_>) -> CertificateId {
 }
 
 /// Returns whether the CA `authority` signed `certificate`.
-pub fn has_signed(authority: &CertificateDer<'_>, certificate: &CertificateDer<'_>) -> bool {
-    let (Ok((_, authority)), Ok((_, certificate))) = (
-        X509Certificate::from_der(authority),
+pub fn has_signed(ca: &CertificateDer<'_>, certificate: &CertificateDer<'_>) -> bool {
+    let (Ok((_, ca)), Ok((_, certificate))) = (
+        X509Certificate::from_der(ca),
         X509Certificate::from_der(certificate),
     ) else {
         return false;
     };
-    authority.subject().as_raw() == certificate.issuer().as_raw()
-        && certificate
-            .verify_signature(Some(authority.public_key()))
-            .is_ok()
+    ca.subject().as_raw() == certificate.issuer().as_raw()
+        && certificate.verify_signature(Some(ca.public_key())).is_ok()
 }
 
 #[cfg(test)]

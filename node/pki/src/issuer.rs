@@ -30,14 +30,16 @@ pub fn validate_ca_certificate(pem: &str, now: Timestamp) -> Result<(), InvalidC
     let malformed = |_| InvalidCaError::Malformed;
     let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(malformed)?;
     let parsed = X509Certificate::from_der(&der);
-    let (_, parsed) = parsed.map_err(|_foreign| InvalidCaError::Malformed)?;
+    let (_, parsed) = parsed.map_err(|_error| InvalidCaError::Malformed)?;
+
     if !parsed.is_ca() {
         return Err(InvalidCaError::Leaf);
     }
-    let fits = RootCertStore::empty().add(der.clone());
-    fits.map_err(|error| InvalidCaError::Unusable(error.to_string()))?;
+    let result = RootCertStore::empty().add(der.clone());
+    result.map_err(|error| InvalidCaError::Unusable(error.to_string()))?;
+
     let period =
-        ValidityPeriod::from_certificate(&der).map_err(|_foreign| InvalidCaError::Malformed)?;
+        ValidityPeriod::from_certificate(&der).map_err(|_error| InvalidCaError::Malformed)?;
     match period.status_at(now) {
         ValidityStatus::Valid => Ok(()),
         ValidityStatus::NotYetValid => Err(InvalidCaError::NotYetValid(format_unix_time(

@@ -27,18 +27,18 @@ pub(crate) fn generate_key(kind: KeyKind) -> Result<KeyPair, rcgen::Error> {
 
 /// Parses a PEM key: PKCS #8, or the `RSA PRIVATE KEY` and `EC PRIVATE KEY` formats of `openssl`.
 pub(crate) fn read_key(pem: &str) -> Result<KeyPair, rcgen::Error> {
-    let foreign = |_| rcgen::Error::CouldNotParseKeyPair;
-    match PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(foreign)? {
+    let malformed = |_| rcgen::Error::CouldNotParseKeyPair;
+    match PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(malformed)? {
         PrivateKeyDer::Pkcs1(key) => {
             KeyPair::try_from(pkcs8(RSA, None, key.secret_pkcs1_der()).as_slice())
         },
         PrivateKeyDer::Sec1(key) => {
-            let on = |curve| pkcs8(ELLIPTIC, Some(curve), key.secret_sec1_der());
-            let mut read = CURVES
+            let to_pkcs8 = |curve| pkcs8(ELLIPTIC, Some(curve), key.secret_sec1_der());
+            let mut attempts = CURVES
                 .into_iter()
-                .map(|curve| KeyPair::try_from(on(curve).as_slice()));
-            let found = read.find_map(Result::ok);
-            found.ok_or(rcgen::Error::CouldNotParseKeyPair)
+                .map(|curve| KeyPair::try_from(to_pkcs8(curve).as_slice()));
+            let key_pair = attempts.find_map(Result::ok);
+            key_pair.ok_or(rcgen::Error::CouldNotParseKeyPair)
         },
         PrivateKeyDer::Pkcs8(key) => KeyPair::try_from(&key),
         _ => Err(rcgen::Error::CouldNotParseKeyPair),
@@ -46,12 +46,14 @@ pub(crate) fn read_key(pem: &str) -> Result<KeyPair, rcgen::Error> {
 }
 
 /// Wraps an algorithm-specific key in PKCS #8 (RFC 5958).
-fn pkcs8(kind: &[u64], curve: Option<&[u64]>, key: &[u8]) -> Vec<u8> {
+fn pkcs8(algorithm: &[u64], curve: Option<&[u64]>, key: &[u8]) -> Vec<u8> {
     construct_der(|writer| {
         writer.write_sequence(|writer| {
             writer.next().write_i64(0);
             writer.next().write_sequence(|writer| {
-                writer.next().write_oid(&ObjectIdentifier::from_slice(kind));
+                writer
+                    .next()
+                    .write_oid(&ObjectIdentifier::from_slice(algorithm));
                 match curve {
                     Some(curve) => {
                         let curve = ObjectIdentifier::from_slice(curve);

@@ -22,16 +22,18 @@ impl Signer {
         now: Timestamp,
     ) -> Result<SignedCertificate, SignerError> {
         let parsed = X509Certificate::from_der(certificate);
-        let (_, parsed) = parsed.map_err(|_foreign| SignerError::Certificate)?;
+        let (_, parsed) = parsed.map_err(|_error| SignerError::Certificate)?;
         let key = SubjectPublicKeyInfo::from_der(parsed.public_key().raw)?;
+
         let name = identity::subject(certificate);
         let mut params = leaf_params(&name, ExtendedKeyUsagePurpose::ServerAuth);
         params.subject_alt_names = names(&parsed)?;
+
         let period = ValidityPeriod::from_certificate(certificate)
-            .map_err(|_foreign| SignerError::Certificate)?;
-        let life = period.not_after.saturating_sub(period.not_before);
-        let life = Duration::from_secs(u64::try_from(life).unwrap_or_default());
-        self.sign(params, &key, (life.saturating_sub(BACKDATE), now))
+            .map_err(|_error| SignerError::Certificate)?;
+        let validity = period.not_after.saturating_sub(period.not_before);
+        let validity = Duration::from_secs(u64::try_from(validity).unwrap_or_default());
+        self.sign(params, &key, (validity.saturating_sub(BACKDATE), now))
     }
 }
 
@@ -41,7 +43,7 @@ pub fn server_names(certificate: &CertificateDer<'_>) -> Vec<String> {
         return Vec::new();
     };
     let extension = parsed.subject_alternative_name().ok().flatten();
-    let names = extension.iter().flat_map(|one| &one.value.general_names);
+    let names = extension.iter().flat_map(|san| &san.value.general_names);
     names
         .filter_map(|name| match alternative_name(name) {
             Ok(SanType::DnsName(name)) => Some(name.as_str().to_owned()),
@@ -65,9 +67,9 @@ fn alternative_name(name: &GeneralName<'_>) -> Result<SanType, SignerError> {
     let GeneralName::IPAddress(bytes) = name else {
         return Err(SignerError::ServerNames);
     };
-    let short = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
-    let address = short.or_else(|_long| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
-    let address = address.map_err(|_odd| SignerError::ServerNames)?;
+    let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+    let address = v4.or_else(|_not_v4| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+    let address = address.map_err(|_error| SignerError::ServerNames)?;
     Ok(SanType::IpAddress(address))
 }
 
@@ -83,26 +85,28 @@ mod tests {
     #[test]
     fn a_server_keeps_its_key_and_its_names_when_it_is_renewed() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         let names = ["mqtt.example.com", "*.example.com", "10.0.0.1", "::1"].map(str::to_owned);
-        let issued = authority.issue_server(&names, NOW).unwrap();
+        let issued = ca.issue_server(&names, NOW).unwrap();
         let old = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
+
         let due = ValidityPeriod::from_certificate(&old)
             .unwrap()
             .renewal_due();
-        let new = authority.signer().renew_server(&old, due).unwrap().der;
+        let new = ca.signer().renew_server(&old, due).unwrap().der;
         assert!(
             ValidityPeriod::from_certificate(&new).unwrap().expires_at()
                 > ValidityPeriod::from_certificate(&old).unwrap().expires_at()
         );
         assert_eq!(public_key(&new), public_key(&old));
-        assert!(has_signed(&authority.signer().certificate().der, &new));
-        let said = |certificate: &CertificateDer<'_>| {
+        assert!(has_signed(&ca.signer().certificate().der, &new));
+
+        let identity = |certificate: &CertificateDer<'_>| {
             let (_, parsed) = X509Certificate::from_der(certificate).unwrap();
             let names = parsed.subject_alternative_name().unwrap().unwrap();
             format!("{} {:?}", parsed.subject(), names.value.general_names)
         };
-        assert_eq!(said(&new), said(&old));
+        assert_eq!(identity(&new), identity(&old));
         assert_eq!(server_names(&new), names);
     }
 }

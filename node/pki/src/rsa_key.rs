@@ -11,10 +11,10 @@ const BITS: usize = 2048;
 
 /// Generates a key. Takes much of a second of CPU time, and sometimes several.
 pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
-    let made = PrivateKey::new(&mut SystemRng(SystemRandom::new()), BITS);
-    let made = made.map_err(|_no_chance| rcgen::Error::KeyGenerationUnavailable)?;
-    let der = made.to_pkcs8_der();
-    let der = der.map_err(|_odd| rcgen::Error::KeyGenerationUnavailable)?;
+    let key = PrivateKey::new(&mut SystemRng(SystemRandom::new()), BITS);
+    let key = key.map_err(|_error| rcgen::Error::KeyGenerationUnavailable)?;
+    let der = key.to_pkcs8_der();
+    let der = der.map_err(|_error| rcgen::Error::KeyGenerationUnavailable)?;
     KeyPair::try_from(der.as_bytes())
 }
 

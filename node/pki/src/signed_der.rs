@@ -43,19 +43,26 @@ pub(crate) fn with_issuer(
         Ok(fields)
     });
     let mut fields = fields.map_err(malformed)?;
+
     match fields.get_mut(index) {
         Some(field) if field != issuer => issuer.clone_into(field),
         Some(_) | None => return Ok(der.to_vec()),
     }
+
     let content = yasna::construct_der(|writer| {
-        writer.write_sequence(|all| fields.iter().for_each(|one| all.next().write_der(one)));
+        writer.write_sequence(|sequence| {
+            fields
+                .iter()
+                .for_each(|encoded| sequence.next().write_der(encoded))
+        });
     });
     let signature = key.sign(&content)?;
     Ok(yasna::construct_der(|writer| {
-        writer.write_sequence(|all| {
-            all.next().write_der(&content);
-            all.next().write_tagged_der(&signed.algorithm);
-            all.next()
+        writer.write_sequence(|sequence| {
+            sequence.next().write_der(&content);
+            sequence.next().write_tagged_der(&signed.algorithm);
+            sequence
+                .next()
                 .write_bitvec_bytes(&signature, signature.len() * 8);
         });
     }))

@@ -85,11 +85,11 @@ impl SignedCertificate {
 }
 
 /// Encodes DER as PEM with the label `what`.
-pub(crate) fn encode_pem(what: &str, der: &[u8]) -> String {
-    let digits = STANDARD.encode(der);
-    let lines = digits.as_bytes().chunks(64).map(String::from_utf8_lossy);
+pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
+    let encoded = STANDARD.encode(der);
+    let lines = encoded.as_bytes().chunks(64).map(String::from_utf8_lossy);
     let body = lines.fold(String::new(), |body, line| body + &line + "\n");
-    format!("-----BEGIN {what}-----\n{body}-----END {what}-----\n")
+    format!("-----BEGIN {label}-----\n{body}-----END {label}-----\n")
 }
 
 /// Returns a certificate's public key as PEM.
@@ -123,7 +123,7 @@ pub struct Signer {
 /// The subject of a certificate, as DER.
 fn subject_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, SignerError> {
     let parsed = X509Certificate::from_der(certificate);
-    let (_, parsed) = parsed.map_err(|_foreign| SignerError::Certificate)?;
+    let (_, parsed) = parsed.map_err(|_error| SignerError::Certificate)?;
     Ok(parsed.subject().as_raw().to_vec())
 }
 
@@ -144,9 +144,9 @@ impl Signer {
 
     /// Loads a CA from its certificate and key in PEM.
     pub fn read(certificate: &str, key: &str) -> Result<Self, SignerError> {
-        let key = keys::read_key(key).map_err(|_foreign| SignerError::Key)?;
+        let key = keys::read_key(key).map_err(|_error| SignerError::Key)?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
-        let der = der.map_err(|_foreign| SignerError::Certificate)?;
+        let der = der.map_err(|_error| SignerError::Certificate)?;
         let pem = certificate.to_owned();
         Self::new(SignedCertificate { der, pem }, key)
     }
@@ -158,7 +158,7 @@ impl Signer {
         let period = ValidityPeriod::from_certificate(&certificate.der);
         Ok(Self {
             subject: subject_of(&certificate.der)?,
-            period: period.map_err(|_foreign| SignerError::Certificate)?,
+            period: period.map_err(|_error| SignerError::Certificate)?,
             issuer: Issuer::from_ca_cert_der(&certificate.der, key)?,
             certificate,
         })
@@ -193,10 +193,10 @@ impl Signer {
 
     pub(crate) fn check_can_sign_cas(&self) -> Result<(), SignerError> {
         let parsed = X509Certificate::from_der(&self.certificate.der);
-        let (_, parsed) = parsed.map_err(|_foreign| SignerError::Certificate)?;
-        let limits = parsed.basic_constraints().ok().flatten();
-        let below = limits.and_then(|limits| limits.value.path_len_constraint);
-        if below == Some(0) {
+        let (_, parsed) = parsed.map_err(|_error| SignerError::Certificate)?;
+        let constraints = parsed.basic_constraints().ok().flatten();
+        let path_len = constraints.and_then(|constraints| constraints.value.path_len_constraint);
+        if path_len == Some(0) {
             return Err(SignerError::NoIntermediates);
         }
         Ok(())
@@ -207,49 +207,49 @@ impl Signer {
     pub fn sign_device(
         &self,
         device: &DeviceId,
-        request: &SigningRequest,
-        life: Duration,
+        csr: &SigningRequest,
+        validity: Duration,
         now: Timestamp,
     ) -> Result<SignedCertificate, SignerError> {
-        self.sign(device_params(device), &request.key, (life, now))
+        self.sign(device_params(device), &csr.key, (validity, now))
     }
 
     /// Generates a key and issues a device certificate for it. The key is returned as PKCS #8 PEM.
     pub fn issue_device(
         &self,
         device: &DeviceId,
-        life: Duration,
+        validity: Duration,
         now: Timestamp,
     ) -> Result<(SignedCertificate, String), SignerError> {
         let key = keys::new_key()?;
-        let signed = self.sign(device_params(device), &key, (life, now))?;
+        let signed = self.sign(device_params(device), &key, (validity, now))?;
         Ok((signed, key.serialize_pem()))
     }
 
     /// Issues a certificate from a CSR for a device that has no name yet.
     pub fn sign_unnamed(
         &self,
-        request: &SigningRequest,
-        life: Duration,
+        csr: &SigningRequest,
+        validity: Duration,
         now: Timestamp,
     ) -> Result<SignedCertificate, SignerError> {
-        let mut params = unnamed_params(request.common_name(), &request.key);
-        for (oid, value) in request.trusted_attributes() {
+        let mut params = unnamed_params(csr.common_name(), &csr.key);
+        for (oid, value) in csr.trusted_attributes() {
             params
                 .distinguished_name
                 .push(DnType::from_oid(oid), value.as_str());
         }
-        self.sign(params, &request.key, (life, now))
+        self.sign(params, &csr.key, (validity, now))
     }
 
     /// Generates a key (PKCS #8, PEM) and issues a certificate for a device that has no name yet.
     pub fn issue_unnamed(
         &self,
-        life: Duration,
+        validity: Duration,
         now: Timestamp,
     ) -> Result<(SignedCertificate, String), SignerError> {
         let key = keys::new_key()?;
-        let signed = self.sign(unnamed_params(None, &key), &key, (life, now))?;
+        let signed = self.sign(unnamed_params(None, &key), &key, (validity, now))?;
         Ok((signed, key.serialize_pem()))
     }
 
@@ -257,7 +257,7 @@ impl Signer {
     pub fn issue_claim(
         &self,
         template: &str,
-        life: Duration,
+        validity: Duration,
         now: Timestamp,
     ) -> Result<(SignedCertificate, String), SignerError> {
         let key = keys::new_key()?;
@@ -265,7 +265,7 @@ impl Signer {
             &format!("{CLAIM_PREFIX}{template}"),
             ExtendedKeyUsagePurpose::ClientAuth,
         );
-        let signed = self.sign(params, &key, (life, now))?;
+        let signed = self.sign(params, &key, (validity, now))?;
         Ok((signed, key.serialize_pem()))
     }
 
@@ -275,12 +275,12 @@ impl Signer {
         names: Vec<SanType>,
         common_name: &str,
         key: NewKey,
-        (life, now): (Duration, Timestamp),
+        (validity, now): (Duration, Timestamp),
     ) -> Result<(SignedCertificate, String), SignerError> {
         let key = key.into_pair();
         let mut params = leaf_params(common_name, ExtendedKeyUsagePurpose::ServerAuth);
         params.subject_alt_names = names;
-        let signed = self.sign(params, &key, (life, now))?;
+        let signed = self.sign(params, &key, (validity, now))?;
         Ok((signed, key.serialize_pem()))
     }
 
@@ -288,19 +288,21 @@ impl Signer {
         &self,
         mut params: CertificateParams,
         key: &impl PublicKeyData,
-        (life, now): (Duration, Timestamp),
+        (validity, now): (Duration, Timestamp),
     ) -> Result<SignedCertificate, SignerError> {
         params.use_authority_key_identifier_extension = true;
-        set_validity_and_serial(&mut params, now, life);
-        let end = OffsetDateTime::from_unix_timestamp(self.period.not_after);
-        if let Ok(end) = end {
-            params.not_after = params.not_after.min(end);
+        set_validity_and_serial(&mut params, now, validity);
+
+        let ca_expiry = OffsetDateTime::from_unix_timestamp(self.period.not_after);
+        if let Ok(ca_expiry) = ca_expiry {
+            params.not_after = params.not_after.min(ca_expiry);
         }
         if params.not_after <= at(now) {
             return Err(SignerError::Expired(format_unix_time(
                 self.period.not_after,
             )));
         }
+
         let signed = params.signed_by(key, &self.issuer)?;
         // The issuer follows the version, the serial number and the algorithm.
         Ok(SignedCertificate::from_certificate(
@@ -320,10 +322,10 @@ pub fn template_of_claim(common_name: &str) -> Option<&str> {
     common_name.strip_prefix(CLAIM_PREFIX)
 }
 
-pub(crate) fn ca_params(name: &str, below: u8) -> CertificateParams {
+pub(crate) fn ca_params(name: &str, path_len: u8) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(below));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(path_len));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
@@ -362,9 +364,9 @@ fn at(now: Timestamp) -> OffsetDateTime {
 
 /// Sets the validity period and the serial number. Serial numbers are random, so that two CAs with
 /// the same name never collide (RFC 5280, 4.1.2.2: positive, at most 20 octets).
-fn set_validity_and_serial(params: &mut CertificateParams, now: Timestamp, life: Duration) {
+fn set_validity_and_serial(params: &mut CertificateParams, now: Timestamp, validity: Duration) {
     params.not_before = at(now) - BACKDATE;
-    params.not_after = at(now) + life;
+    params.not_after = at(now) + validity;
     let mut serial: [u8; 16] = rand::rng().random();
     serial[0] &= 0x7f;
     params.serial_number = Some(SerialNumber::from_slice(&serial));

@@ -26,10 +26,11 @@ pub fn site_ca_name(site: &str) -> String {
 /// Returns whether the certificate's issuer name is that of a site CA.
 pub fn is_signed_by_site(certificate: &CertificateDer<'_>) -> bool {
     // This runs on every connect, and a byte search is cheaper than parsing.
-    let mut places = certificate.windows(SITE_CA_PREFIX.len());
-    if !places.any(|bytes| bytes == SITE_CA_PREFIX.as_bytes()) {
+    let mut windows = certificate.windows(SITE_CA_PREFIX.len());
+    if !windows.any(|bytes| bytes == SITE_CA_PREFIX.as_bytes()) {
         return false;
     }
+
     X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| {
         let mut names = parsed.issuer().iter_common_name();
         names.any(|name| {
@@ -44,13 +45,13 @@ impl Signer {
     pub fn sign_site(
         &self,
         site: &str,
-        request: &SigningRequest,
+        csr: &SigningRequest,
         now: Timestamp,
     ) -> Result<SignedCertificate, SignerError> {
         self.check_can_sign_cas()?;
         let mut params = ca_params(&site_ca_name(site), 0);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        self.sign(params, &request.key, (SITE_CA_VALIDITY, now))
+        self.sign(params, &csr.key, (SITE_CA_VALIDITY, now))
     }
 }
 

@@ -27,10 +27,11 @@ pub fn template_parameters(certificate: &CertificateDer<'_>) -> BTreeMap<String,
     let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
         return parameters;
     };
-    for part in parsed.subject().iter_attributes() {
-        let kind = part.attr_type().to_id_string();
-        let known = SUBJECT_ATTRIBUTES.iter().find(|(known, _)| *known == kind);
-        if let (Some((_, name)), Ok(value)) = (known, part.as_str()) {
+
+    for attribute in parsed.subject().iter_attributes() {
+        let oid = attribute.attr_type().to_id_string();
+        let entry = SUBJECT_ATTRIBUTES.iter().find(|(entry, _)| *entry == oid);
+        if let (Some((_, name)), Ok(value)) = (entry, attribute.as_str()) {
             let parameter = parameters.entry(format!("{PREFIX}{name}"));
             parameter.or_insert_with(|| value.to_owned());
         }

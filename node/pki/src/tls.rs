@@ -72,26 +72,26 @@ impl ServerTls {
     pub fn new<E>(
         build: impl Fn(Arc<CryptoProvider>) -> Result<ServerConfig, E>,
     ) -> Result<Arc<Self>, E> {
-        let with = |is_p384: bool| {
+        let build_config = |is_p384: bool| {
             let mut provider = Arc::unwrap_or_clone(provider());
             let groups = &mut provider.kx_groups;
             groups.retain(|group| (group.name() == NamedGroup::secp384r1) == is_p384);
             build(Arc::new(provider)).map(Arc::new)
         };
         Ok(Arc::new(Self {
-            cheap: with(false)?,
-            p384: with(true)?,
+            cheap: build_config(false)?,
+            p384: build_config(true)?,
         }))
     }
 
     /// Selects the configuration for a client.
     pub fn for_client(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
         let offered = hello.named_groups().unwrap_or_default();
-        let fits = |config: &ServerConfig| {
+        let has_offered_group = |config: &ServerConfig| {
             let mut groups = config.crypto_provider().kx_groups.iter();
             groups.any(|group| offered.contains(&group.name()))
         };
-        let needs_p384 = !fits(&self.cheap) && fits(&self.p384);
+        let needs_p384 = !has_offered_group(&self.cheap) && has_offered_group(&self.p384);
         Arc::clone(if needs_p384 { &self.p384 } else { &self.cheap })
     }
 }
@@ -100,27 +100,27 @@ impl ServerTls {
 /// authenticator decides later whether to accept a client. It also sees resumed sessions, which
 /// bypass this verifier.
 pub fn client_verifier(
-    authorities: Arc<RootCertStore>,
+    roots: Arc<RootCertStore>,
     is_optional: bool,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    verifier(authorities, is_optional, AcceptedIssuers::Trusted)
+    verifier(roots, is_optional, AcceptedIssuers::Trusted)
 }
 
 /// Creates a verifier that checks only that the client has the key of its certificate. The authenticator must decide whether to
 /// trust the certificate.
 pub fn any_issuer_verifier(
-    authorities: Arc<RootCertStore>,
+    roots: Arc<RootCertStore>,
     is_optional: bool,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    verifier(authorities, is_optional, AcceptedIssuers::Any)
+    verifier(roots, is_optional, AcceptedIssuers::Any)
 }
 
 /// Like an optional [`any_issuer_verifier`], but names the CAs to the client. A browser would otherwise offer its user
 /// all personal certificates. An expired certificate still gets its TLS alert, because no registration makes it valid.
 pub fn hinting_verifier(
-    authorities: Arc<RootCertStore>,
+    roots: Arc<RootCertStore>,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    verifier(authorities, true, AcceptedIssuers::AnyWithHints)
+    verifier(roots, true, AcceptedIssuers::AnyWithHints)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,11 +131,11 @@ enum AcceptedIssuers {
 }
 
 fn verifier(
-    authorities: Arc<RootCertStore>,
+    roots: Arc<RootCertStore>,
     is_optional: bool,
     issuers: AcceptedIssuers,
 ) -> Result<Arc<dyn ClientCertVerifier>, VerifierBuilderError> {
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&authorities), provider());
+    let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
     let builder = if is_optional {
         builder.allow_unauthenticated()
     } else {
@@ -143,7 +143,7 @@ fn verifier(
     };
     Ok(Arc::new(TolerantVerifier {
         inner: builder.build()?,
-        authorities,
+        authorities: roots,
         issuers,
         expiry_log: ExpiryLog::default(),
     }))
@@ -151,17 +151,19 @@ fn verifier(
 
 /// Verifies a client chain (leaf first) as a handshake would, but without proof of possession.
 pub fn verify_client(
-    authorities: &[CertificateDer<'_>],
+    cas: &[CertificateDer<'_>],
     chain: &[CertificateDer<'_>],
     now: Timestamp,
 ) -> Result<(), Error> {
-    let (leaf, above) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities.iter().cloned());
+    roots.add_parsable_certificates(cas.iter().cloned());
     let verifier = client_verifier(Arc::new(roots), false);
-    let verifier = verifier.map_err(|_no_authority| CertificateError::UnknownIssuer)?;
+    let verifier = verifier.map_err(|_no_ca| CertificateError::UnknownIssuer)?;
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
-    verifier.verify_client_cert(leaf, above, now).map(drop)
+    verifier
+        .verify_client_cert(leaf, intermediates, now)
+        .map(drop)
 }
 
 /// Verifier that also accepts X.509 version 1 certificates, and certificates that become valid
@@ -201,6 +203,7 @@ impl ClientCertVerifier for TolerantVerifier {
         if self.issuers == AcceptedIssuers::Any {
             return Ok(ClientCertVerified::assertion());
         }
+
         let verify = |now| self.inner.verify_client_cert(leaf, intermediates, now);
         let result = match verify(now) {
             Err(Error::InvalidCertificate(
@@ -210,7 +213,7 @@ impl ClientCertVerifier for TolerantVerifier {
                 certificate.verify(&self.authorities, now)?;
                 Ok(ClientCertVerified::assertion())
             }),
-            done @ Ok(_) => done,
+            verified @ Ok(_) => verified,
         };
 
         if self.issuers == AcceptedIssuers::AnyWithHints
@@ -225,15 +228,15 @@ impl ClientCertVerifier for TolerantVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let verified = self
             .inner
-            .verify_tls12_signature(message, certificate, signed);
+            .verify_tls12_signature(message, certificate, signature);
         verified.or_else(|error| {
             Version1::parse(certificate)
                 .ok_or(error)?
-                .verify_tls12(message, signed)
+                .verify_tls12(message, signature)
         })
     }
 
@@ -241,23 +244,23 @@ impl ClientCertVerifier for TolerantVerifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let verified = self
             .inner
-            .verify_tls13_signature(message, certificate, signed);
+            .verify_tls13_signature(message, certificate, signature);
         verified.or_else(|error| {
             Version1::parse(certificate)
                 .ok_or(error)?
-                .verify_tls13(message, signed)
+                .verify_tls13(message, signature)
         })
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let known = self.inner.supported_verify_schemes();
+        let supported = self.inner.supported_verify_schemes();
         SIGNATURES
             .into_iter()
-            .filter(|scheme| known.contains(scheme))
+            .filter(|scheme| supported.contains(scheme))
             .collect()
     }
 }
@@ -274,8 +277,8 @@ fn is_outside_validity(error: &Error) -> bool {
     )
 }
 
-fn later(now: UnixTime, by: Duration) -> UnixTime {
-    UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()) + by)
+fn later(now: UnixTime, offset: Duration) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_secs(now.as_secs()) + offset)
 }
 
 #[cfg(test)]

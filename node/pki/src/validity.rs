@@ -79,9 +79,9 @@ impl ValidityPeriod {
 
     /// Returns the time at which automatic renewal is due.
     pub fn renewal_due(self) -> Timestamp {
-        let begin = u64::try_from(self.not_before).unwrap_or_default();
+        let start = u64::try_from(self.not_before).unwrap_or_default();
         renewal_due(
-            Timestamp::from_millis(begin.saturating_mul(1000)),
+            Timestamp::from_millis(start.saturating_mul(1000)),
             self.expires_at(),
         )
     }
@@ -164,9 +164,9 @@ impl Issuers {
             };
             Ok(Issuer::read(&parsed))
         };
-        let all = certificates.iter().map(issuer).collect::<Result<_, _>>();
+        let issuers = certificates.iter().map(issuer).collect::<Result<_, _>>();
         Ok(Self {
-            all: all?,
+            all: issuers?,
             is_among_others: false,
         })
     }
@@ -175,8 +175,8 @@ impl Issuers {
     /// signer can forge issuer names and key identifiers, so only signatures then identify the
     /// issuer.
     #[must_use]
-    pub const fn with_signature_check(mut self, is_among_others: bool) -> Self {
-        self.is_among_others = is_among_others;
+    pub const fn with_signature_check(mut self, checks_signature: bool) -> Self {
+        self.is_among_others = checks_signature;
         self
     }
 
@@ -192,26 +192,30 @@ impl Issuers {
             .map(|certificate| X509Certificate::from_der(certificate).map(|(_, parsed)| parsed))
             .collect::<Result<Vec<_>, _>>()
             .map_err(|_malformed| CertificateIdentityError::Malformed)?;
-        let (leaf, above) = parsed
+        let (leaf, intermediates) = parsed
             .split_first()
             .ok_or(CertificateIdentityError::Malformed)?;
+
         let mut period = ValidityPeriod::read(leaf);
-        let mut signed = leaf;
+        let mut current = leaf;
         for _ in 0..PATH_MAX {
-            if let Some(authority) = self.issuer_of(signed) {
+            if let Some(ca_period) = self.issuer_of(current) {
                 // Ignore the CA's `not_before`: only clock skew makes it later than that of a
                 // certificate it signed.
-                period.not_after = period.not_after.min(authority.not_after);
+                period.not_after = period.not_after.min(ca_period.not_after);
                 return Ok(Some(period));
             }
-            let next = above
+
+            let next = intermediates
                 .iter()
-                .filter(|one| one.subject().as_raw() == signed.issuer().as_raw())
-                .filter(|one| !self.is_among_others || is_signed_with(signed, one.public_key()))
-                .max_by_key(|one| one.validity().not_after.timestamp());
+                .filter(|candidate| candidate.subject().as_raw() == current.issuer().as_raw())
+                .filter(|candidate| {
+                    !self.is_among_others || is_signed_with(current, candidate.public_key())
+                })
+                .max_by_key(|candidate| candidate.validity().not_after.timestamp());
             let Some(next) = next else { break };
             period = period.intersect(ValidityPeriod::read(next));
-            signed = next;
+            current = next;
         }
         Ok(None)
     }
@@ -221,21 +225,23 @@ impl Issuers {
     /// signature decides.
     fn issuer_of(&self, certificate: &X509Certificate<'_>) -> Option<ValidityPeriod> {
         let name = certificate.issuer().as_raw();
-        let named = || self.all.iter().filter(|issuer| issuer.subject == name);
+        let candidates = || self.all.iter().filter(|issuer| issuer.subject == name);
         let latest = |issuers: &mut dyn Iterator<Item = &Issuer>| {
             issuers
                 .map(|issuer| issuer.period)
                 .max_by_key(|period| period.not_after)
         };
+
         if self.is_among_others {
-            return latest(&mut named().filter(|issuer| issuer.has_signed(certificate)));
+            return latest(&mut candidates().filter(|issuer| issuer.has_signed(certificate)));
         }
         let Some(key_id) = issuer_key_id(certificate) else {
-            return latest(&mut named());
+            return latest(&mut candidates());
         };
-        let fits = |issuer: &&Issuer| issuer.key_id.as_deref().is_none_or(|id| id == key_id);
-        latest(&mut named().filter(fits))
-            .or_else(|| latest(&mut named().filter(|issuer| issuer.has_signed(certificate))))
+        let matches_key_id =
+            |issuer: &&Issuer| issuer.key_id.as_deref().is_none_or(|id| id == key_id);
+        latest(&mut candidates().filter(matches_key_id))
+            .or_else(|| latest(&mut candidates().filter(|issuer| issuer.has_signed(certificate))))
     }
 }
 

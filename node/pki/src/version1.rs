@@ -39,10 +39,12 @@ impl<'a> Version1<'a> {
     pub(crate) fn verify(&self, roots: &RootCertStore, now: UnixTime) -> Result<(), Error> {
         let signed = SignedDer::parse(self.der).map_err(|_ber| CertificateError::BadEncoding)?;
         let is_signer = |key: &[u8]| {
-            let all = self.algorithms.all.iter().copied();
-            let fitting = all.filter(|one| *one.signature_alg_id() == *signed.algorithm.value());
-            is_signed(&sequence(key), fitting, &signed.content, &signed.signature)
+            let algorithms = self.algorithms.all.iter().copied();
+            let matching = algorithms
+                .filter(|algorithm| *algorithm.signature_alg_id() == *signed.algorithm.value());
+            is_signed(&sequence(key), matching, &signed.content, &signed.signature)
         };
+
         let is_trusted = roots.roots.iter().any(|ca| {
             ca.name_constraints.is_none()
                 && sequence(&ca.subject) == self.parsed.issuer().as_raw()
@@ -51,8 +53,9 @@ impl<'a> Version1<'a> {
         if !is_trusted {
             return Err(CertificateError::UnknownIssuer.into());
         }
+
         let period = ValidityPeriod::from_certificate(self.der)
-            .map_err(|_foreign| CertificateError::BadEncoding)?;
+            .map_err(|_error| CertificateError::BadEncoding)?;
         match period.status_at(Timestamp::from_millis(now.as_secs().saturating_mul(1000))) {
             ValidityStatus::Valid => Ok(()),
             ValidityStatus::NotYetValid => Err(CertificateError::NotValidYet.into()),
@@ -64,16 +67,16 @@ impl<'a> Version1<'a> {
     pub(crate) fn verify_tls12(
         &self,
         message: &[u8],
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let schemes = self.algorithms.mapping.iter();
-        let fitting = schemes.filter(|(scheme, _)| *scheme == signed.scheme);
-        let fitting = fitting.flat_map(|(_, algorithms)| algorithms.iter().copied());
+        let matching = schemes.filter(|(scheme, _)| *scheme == signature.scheme);
+        let matching = matching.flat_map(|(_, algorithms)| algorithms.iter().copied());
         is_signed(
             self.parsed.public_key().raw,
-            fitting,
+            matching,
             message,
-            signed.signature(),
+            signature.signature(),
         )
         .then(HandshakeSignatureValid::assertion)
         .ok_or_else(|| CertificateError::BadSignature.into())
@@ -83,16 +86,16 @@ impl<'a> Version1<'a> {
     pub(crate) fn verify_tls13(
         &self,
         message: &[u8],
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = self.parsed.public_key().raw.into();
-        verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+        verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
     }
 }
 
 /// Trust anchors store the content of a SEQUENCE without its header.
 fn sequence(content: &[u8]) -> Vec<u8> {
-    yasna::construct_der(|writer| writer.write_sequence(|all| all.next().write_der(content)))
+    yasna::construct_der(|writer| writer.write_sequence(|fields| fields.next().write_der(content)))
 }
 
 /// Whether the key in a `SubjectPublicKeyInfo` made the signature, with one of these algorithms.
@@ -110,9 +113,11 @@ fn is_signed(
             ))
         })
     });
-    key.is_ok_and(|(kind, key)| {
-        let mut fitting = algorithms.filter(|one| *one.public_key_alg_id() == *kind.value());
-        fitting.any(|one| one.verify_signature(&key, message, signature).is_ok())
+
+    key.is_ok_and(|(algorithm_id, key)| {
+        let mut matching =
+            algorithms.filter(|algorithm| *algorithm.public_key_alg_id() == *algorithm_id.value());
+        matching.any(|algorithm| algorithm.verify_signature(&key, message, signature).is_ok())
     })
 }
 

@@ -5,20 +5,21 @@ use std::fmt::Write as _;
 use http::{HeaderValue, header, request::Parts};
 
 /// The canonical request; `hash` is that of the body.
-pub(super) fn request(request: &Parts, signed: &[&str], hash: &str) -> String {
+pub(super) fn request(request: &Parts, signed_headers: &[&str], body_hash: &str) -> String {
     let path = path(request.uri.path());
     let query = query(request.uri.query().unwrap_or_default());
     let mut text = format!("{}\n{path}\n{query}\n", request.method);
-    for name in signed {
+    for name in signed_headers {
         text.push_str(name);
         text.push(':');
         text.push_str(&values(request, name));
         text.push('\n');
     }
+
     text.push('\n');
-    text.push_str(&signed.join(";"));
+    text.push_str(&signed_headers.join(";"));
     text.push('\n');
-    text.push_str(hash);
+    text.push_str(body_hash);
     text
 }
 
@@ -32,12 +33,16 @@ fn path(path: &str) -> String {
             part => parts.push(part),
         }
     }
-    let end = if path.ends_with('/') && !parts.is_empty() {
+
+    let trailing_slash = if path.ends_with('/') && !parts.is_empty() {
         "/"
     } else {
         ""
     };
-    encoded(format!("/{}{end}", parts.join("/")).as_bytes(), b"/")
+    encoded(
+        format!("/{}{trailing_slash}", parts.join("/")).as_bytes(),
+        b"/",
+    )
 }
 
 /// The parameters in the order of their encoded names and values.
@@ -55,12 +60,13 @@ fn query(query: &str) -> String {
 
 /// Joins all values of a header, with whitespace collapsed.
 fn values(request: &Parts, name: &str) -> String {
-    let given = request.headers.get_all(name).into_iter();
-    let plain = |value: &HeaderValue| {
+    let headers = request.headers.get_all(name).into_iter();
+    let normalize = |value: &HeaderValue| {
         let text = String::from_utf8_lossy(value.as_bytes());
         text.split_whitespace().collect::<Vec<_>>().join(" ")
     };
-    let values: Vec<_> = given.map(plain).collect();
+    let values: Vec<_> = headers.map(normalize).collect();
+
     if values.is_empty() && name == header::HOST.as_str() {
         return request
             .uri
@@ -81,10 +87,10 @@ pub fn percent_decode(text: &str) -> String {
     String::from_utf8_lossy(&decoded(text)).into_owned()
 }
 
-fn encoded(bytes: &[u8], free: &[u8]) -> String {
+fn encoded(bytes: &[u8], unescaped: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-_.~".contains(byte) || free.contains(byte) {
+        if byte.is_ascii_alphanumeric() || b"-_.~".contains(byte) || unescaped.contains(byte) {
             text.push(char::from(*byte));
         } else {
             write!(text, "%{byte:02X}").expect("writing to a String cannot fail");
@@ -94,13 +100,14 @@ fn encoded(bytes: &[u8], free: &[u8]) -> String {
 }
 
 fn decoded(text: &str) -> Vec<u8> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
-    while let Some((first, after)) = rest.split_first() {
-        let escaped = after.split_first_chunk().filter(|_| *first == b'%');
-        let escaped = escaped.and_then(|(digits, after)| Some((byte(*digits)?, after)));
-        let (next, left) = escaped.unwrap_or((*first, after));
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
+    while let Some((first, tail)) = rest.split_first() {
+        let escaped = tail.split_first_chunk().filter(|_| *first == b'%');
+        let escaped = escaped.and_then(|(digits, tail)| Some((byte(*digits)?, tail)));
+        let (next, remaining) = escaped.unwrap_or((*first, tail));
         bytes.push(next);
-        rest = left;
+        rest = remaining;
     }
     bytes
 }

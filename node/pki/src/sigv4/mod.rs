@@ -54,32 +54,37 @@ pub struct Signature<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub struct SignatureError(pub String);
 
-fn fault<T>(why: impl Into<String>) -> Result<T, SignatureError> {
-    Err(SignatureError(why.into()))
+fn fault<T>(reason: impl Into<String>) -> Result<T, SignatureError> {
+    Err(SignatureError(reason.into()))
 }
 
 impl<'a> Signature<'a> {
     /// Parses the signature. Returns `None` if the request has no version 4 signature.
     pub fn read(headers: &'a HeaderMap) -> Result<Option<Self>, SignatureError> {
-        let given = headers.get(header::AUTHORIZATION);
-        let given = given.and_then(|given| given.to_str().ok());
-        let Some(said) = given.and_then(|given| given.strip_prefix(ALGORITHM)) else {
+        let authorization = headers.get(header::AUTHORIZATION);
+        let authorization = authorization.and_then(|authorization| authorization.to_str().ok());
+        let Some(parameters) =
+            authorization.and_then(|authorization| authorization.strip_prefix(ALGORITHM))
+        else {
             return Ok(None);
         };
+
         let part = |name: &str| {
-            let mut parts = said.split(',').map(str::trim);
-            let found = parts.find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
-            found.ok_or_else(|| SignatureError(format!("`Authorization` has no {name}")))
+            let mut parts = parameters.split(',').map(str::trim);
+            let value = parts.find_map(|part| part.strip_prefix(name)?.strip_prefix('='));
+            value.ok_or_else(|| SignatureError(format!("`Authorization` has no {name}")))
         };
         let credential = part("Credential")?;
         let scope = credential.split_once('/');
         let Some((access_key, scope)) = scope.filter(|(key, _)| !key.is_empty()) else {
             return fault("`Credential` has no scope");
         };
+
         let parts: Vec<_> = scope.split('/').collect();
         let [day, region, service, "aws4_request"] = *parts.as_slice() else {
             return fault("`Credential` must be KEY/DATE/REGION/SERVICE/aws4_request");
         };
+
         let date = headers.get(DATE).map(HeaderValue::to_str);
         let Some(Ok(date)) = date else {
             return fault("a signed request must have the header X-Amz-Date");
@@ -87,6 +92,7 @@ impl<'a> Signature<'a> {
         if date.get(..8) != Some(day) {
             return fault("`Credential` has a different date than X-Amz-Date");
         }
+
         let names: Vec<_> = part("SignedHeaders")?.split(';').collect();
         if names.len() > HEADERS_MAX {
             return fault(format!("more than {HEADERS_MAX} headers are signed"));
@@ -111,22 +117,26 @@ impl<'a> Signature<'a> {
         let Some(signed_at) = time(self.date) else {
             return fault("X-Amz-Date must be like 20270131T120000Z");
         };
-        let apart = now.since(signed_at).max(signed_at.since(now));
-        if apart > SKEW_MAX {
+        let skew = now.since(signed_at).max(signed_at.since(now));
+        if skew > SKEW_MAX {
             let clock = now.rfc3339();
             return fault(format!(
                 "Signature expired: it is {} s away from the clock of this node, which says {clock}",
-                apart.as_secs()
+                skew.as_secs()
             ));
         }
+
         if !self.headers.contains(&header::HOST.as_str()) {
             return fault("the header `host` must be signed");
         }
         let mut names = request.headers.keys().map(header::HeaderName::as_str);
-        let is_free = |name: &str| !name.starts_with("x-amz") || name == TRACE;
-        if let Some(name) = names.find(|name| !is_free(name) && !self.headers.contains(name)) {
+        let may_be_unsigned = |name: &str| !name.starts_with("x-amz") || name == TRACE;
+        if let Some(name) =
+            names.find(|name| !may_be_unsigned(name) && !self.headers.contains(name))
+        {
             return fault(format!("the header `{name}` must be signed"));
         }
+
         let hash = request.headers.get(BODY_HASH);
         if hash.is_some_and(|hash| hash.len() != 64) {
             return fault("the body must be signed");
@@ -148,8 +158,8 @@ impl<'a> Signature<'a> {
 
     /// The key for this day, region and service.
     fn key(&self, secret: &str) -> Key {
-        let first = Key::new(HMAC_SHA256, format!("AWS4{secret}").as_bytes());
-        self.scope.split('/').fold(first, |key, part| {
+        let root_key = Key::new(HMAC_SHA256, format!("AWS4{secret}").as_bytes());
+        self.scope.split('/').fold(root_key, |key, part| {
             let tag: Tag = hmac::sign(&key, part.as_bytes());
             Key::new(HMAC_SHA256, tag.as_ref())
         })
@@ -180,6 +190,7 @@ impl AccessKey {
             .chain(['Z'])
             .collect();
         let scope = format!("{date:.8}/{region}/{service}/aws4_request");
+
         let host = request.uri.authority().map_or("", |host| host.as_str());
         request.headers.insert(header::HOST, host.parse()?);
         request.headers.insert(DATE, date.parse()?);
@@ -188,16 +199,16 @@ impl AccessKey {
                 .headers
                 .insert("x-amz-security-token", token.parse()?);
         }
+
         let mut headers: Vec<_> = request
             .headers
             .keys()
             .map(header::HeaderName::as_str)
             .collect();
         headers.sort_unstable();
-        let (names, text) = (
-            headers.join(";"),
-            canonical::request(request, &headers, &hex::encode(digest(&SHA256, body))),
-        );
+        let names = headers.join(";");
+        let text = canonical::request(request, &headers, &hex::encode(digest(&SHA256, body)));
+
         let signature = Signature {
             access_key: &self.id,
             region,
@@ -211,6 +222,7 @@ impl AccessKey {
             &signature.key(&self.secret),
             signature.string_to_sign(&text).as_bytes(),
         ));
+
         let value = format!(
             "{ALGORITHM} Credential={}/{scope}, SignedHeaders={names}, Signature={tag}",
             self.id
@@ -226,11 +238,15 @@ fn time(text: &str) -> Option<Timestamp> {
     let (day, rest) = text.split_at_checked(8)?;
     let clock = rest.strip_prefix('T')?.strip_suffix('Z')?;
     let pair = |text: &str, from: usize| text.get(from..from + 2).map(str::to_owned);
-    let (year, month, date) = (day.get(..4)?, pair(day, 4)?, pair(day, 6)?);
-    let (hour, minute, second) = (pair(clock, 0)?, pair(clock, 2)?, pair(clock, 4)?);
-    let is_whole = clock.len() == 6;
+    let year = day.get(..4)?;
+    let month = pair(day, 4)?;
+    let date = pair(day, 6)?;
+    let hour = pair(clock, 0)?;
+    let minute = pair(clock, 2)?;
+    let second = pair(clock, 4)?;
+    let has_valid_length = clock.len() == 6;
     let text = format!("{year}-{month}-{date}T{hour}:{minute}:{second}Z");
-    Timestamp::parse(&text).filter(|_| is_whole)
+    Timestamp::parse(&text).filter(|_| has_valid_length)
 }
 
 /// Invalid hex yields an empty tag, which never verifies.

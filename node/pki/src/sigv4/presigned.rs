@@ -53,22 +53,25 @@ impl<'a> PresignedUrl<'a> {
             "Expires",
         ]
         .map(|name| self.parameter(&format!("X-Amz-{name}")));
+
         let (access_key, scope) = credential.split_once('/').unwrap_or_default();
         let headers: Vec<_> = names.split(';').collect();
-        let is_scope = matches!(*scope.split('/').collect::<Vec<_>>(), [day, _, _, "aws4_request"] if date.get(..8) == Some(day));
+        let is_scope_valid = matches!(*scope.split('/').collect::<Vec<_>>(), [day, _, _, "aws4_request"] if date.get(..8) == Some(day));
         let is_complete = algorithm == ALGORITHM
-            && is_scope
+            && is_scope_valid
             && headers.contains(&"host")
             && headers.len() <= HEADERS_MAX;
         let Some(signed_at) = time(&date).filter(|_| is_complete) else {
             return fault("the query is not a valid Signature Version 4");
         };
+
         let lifetime = expires.parse().map_or(SKEW_MAX, |seconds| {
             Duration::from_secs(EXPIRES_SECONDS_MAX.min(seconds))
         });
         if now.since(signed_at) > lifetime || signed_at.since(now) > SKEW_MAX {
             return fault("the URL has expired, or the client's clock is wrong");
         }
+
         let signature = Signature {
             access_key,
             region: "",
@@ -78,6 +81,7 @@ impl<'a> PresignedUrl<'a> {
             headers,
             tag: decode_hex(&self.parameter(SIGNATURE)),
         };
+
         let host = self
             .0
             .headers
@@ -104,6 +108,7 @@ impl<'a> PresignedUrl<'a> {
                 .split_once('=')
                 .is_some_and(|(name, _)| [SIGNATURE, unsigned].contains(&name))
         });
+
         let mut request = self.0.clone();
         request.uri = format!(
             "{}?{}",

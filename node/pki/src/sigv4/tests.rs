@@ -17,17 +17,18 @@ struct Signed<'a> {
 
 impl Signed<'_> {
     fn parts(&self) -> Parts {
-        let said = format!(
+        let authorization = format!(
             "AWS4-HMAC-SHA256 Credential=AKIDEXAMPLE/20150830/{}/aws4_request, SignedHeaders={}, Signature={}",
             self.scope, self.names, self.signature
         );
+
         let mut request = Request::builder().method(self.method).uri(self.uri);
         for (name, value) in self.headers {
             request = request.header(*name, *value);
         }
         let request = request
             .header("x-amz-date", DAY)
-            .header("authorization", said);
+            .header("authorization", authorization);
         request.body(()).unwrap().into_parts().0
     }
 
