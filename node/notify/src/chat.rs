@@ -64,28 +64,28 @@ impl Chat {
         post: &Post,
         picture: Option<&Picture>,
     ) -> Result<Option<i64>, DeliveryError> {
-        let (method, member) = match picture {
+        let (method, text_field) = match picture {
             Some(_) => ("sendPhoto", "caption"),
             None => ("sendMessage", "text"),
         };
-        let members = [
-            (member, json!(post.text)),
+        let fields = [
+            (text_field, json!(post.text)),
             ("parse_mode", json!("Markdown")),
         ];
-        self.call_with_button(method, members, post, picture).await
+        self.call_with_button(method, fields, post, picture).await
     }
 
     /// `editMessageMedia`: puts a picture into a message that had none.
     pub async fn add_picture(
         &self,
-        message: i64,
+        message_id: i64,
         post: &Post,
         picture: &Picture,
     ) -> Result<(), DeliveryError> {
         let media = json!({ "type": "photo", "media": "attach://photo", "caption": post.text, "parse_mode": "Markdown" });
-        let members = [("message_id", json!(message)), ("media", media)];
-        let edited = self.call_with_button("editMessageMedia", members, post, Some(picture));
-        edited.await.map(drop)
+        let fields = [("message_id", json!(message_id)), ("media", media)];
+        let edit = self.call_with_button("editMessageMedia", fields, post, Some(picture));
+        edit.await.map(drop)
     }
 
     /// Retries without the button if necessary: Telegram rejects a message whose button links to a
@@ -93,24 +93,26 @@ impl Chat {
     async fn call_with_button(
         &self,
         method: &str,
-        members: [(&str, Value); 2],
+        fields: [(&str, Value); 2],
         post: &Post,
         picture: Option<&Picture>,
     ) -> Result<Option<i64>, DeliveryError> {
-        let members = [("chat_id", json!(self.id))].into_iter().chain(members);
-        let mut members: Map<_, _> = members
+        let fields = [("chat_id", json!(self.id))].into_iter().chain(fields);
+        let mut fields: Map<_, _> = fields
             .map(|(name, value)| (name.to_owned(), value))
             .collect();
         if let Some((label, url)) = &post.button {
             let keyboard = json!({ "inline_keyboard": [[{ "text": label, "url": url }]] });
-            members.insert("reply_markup".to_owned(), keyboard);
+            fields.insert("reply_markup".to_owned(), keyboard);
         }
-        let mut outcome = self.call(method, &members, picture).await;
-        let is_of_button =
-            |failure: &DeliveryError| failure.detail.to_lowercase().contains("button");
-        if outcome.as_ref().is_err_and(is_of_button) && members.remove("reply_markup").is_some() {
-            outcome = self.call(method, &members, picture).await;
+
+        let mut outcome = self.call(method, &fields, picture).await;
+        let is_button_error =
+            |error: &DeliveryError| error.detail.to_lowercase().contains("button");
+        if outcome.as_ref().is_err_and(is_button_error) && fields.remove("reply_markup").is_some() {
+            outcome = self.call(method, &fields, picture).await;
         }
+
         metrics::count("telegram", outcome.is_ok());
         outcome
     }
@@ -118,22 +120,24 @@ impl Chat {
     async fn call(
         &self,
         method: &str,
-        members: &Map<String, Value>,
+        fields: &Map<String, Value>,
         picture: Option<&Picture>,
     ) -> Result<Option<i64>, DeliveryError> {
         let (content_type, body) = match picture {
-            Some(picture) => multipart(members, picture)?,
-            None => (http::JSON.to_owned(), json!(members).to_string().into()),
+            Some(picture) => multipart(fields, picture)?,
+            None => (http::JSON.to_owned(), json!(fields).to_string().into()),
         };
         let url = format!("{}/bot{}/{method}", self.url, self.token);
         let request = http::request(&url, &content_type, &[], body)?;
+
         // Edits do not count toward the rate limit.
         if method.starts_with("send") {
             crate::rate_limit::wait(&self.url, &self.id).await;
         }
-        let answer = http::send(&self.web, request, REQUEST_TIMEOUT).await?;
-        let message = serde_json::from_slice::<Value>(&answer.body).unwrap_or_default();
-        telegram::check_response(answer, &self.token)?;
+        let response = http::send(&self.web, request, REQUEST_TIMEOUT).await?;
+
+        let message = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
+        telegram::check_response(response, &self.token)?;
         Ok(message
             .pointer("/result/message_id")
             .and_then(Value::as_i64))
@@ -143,35 +147,38 @@ impl Chat {
 /// Returns the content type and body of a multipart form (RFC 7578) with the picture as part
 /// `photo`.
 fn multipart(
-    members: &Map<String, Value>,
+    fields: &Map<String, Value>,
     picture: &Picture,
 ) -> Result<(String, Bytes), DeliveryError> {
     // The boundary must be unpredictable to the sender of the picture.
-    let mut chance = [0; 16];
-    let drawn = SystemRandom::new().fill(&mut chance);
-    drawn.map_err(|_unspecified| {
+    let mut random_bytes = [0; 16];
+    let result = SystemRandom::new().fill(&mut random_bytes);
+    result.map_err(|_unspecified| {
         DeliveryError::transient("cannot get random numbers from the operating system")
     })?;
-    let boundary = format!("{:032x}", u128::from_be_bytes(chance));
-    let begin =
+    let boundary = format!("{:032x}", u128::from_be_bytes(random_bytes));
+
+    let part_header =
         |name: &str| format!("--{boundary}\r\nContent-Disposition: form-data; name=\"{name}\"");
     let mut body = Vec::with_capacity(picture.bytes.len() + 2048);
-    for (name, value) in members {
+    for (name, value) in fields {
         let text = value
             .as_str()
             .map_or_else(|| value.to_string(), str::to_owned);
-        body.extend(format!("{}\r\n\r\n{text}\r\n", begin(name)).bytes());
+        body.extend(format!("{}\r\n\r\n{text}\r\n", part_header(name)).bytes());
     }
+
     let (file, media_type) = match picture.content_type.as_str() {
         "image/png" => ("thumbnail.png", "image/png"),
         _ => ("thumbnail.jpg", "image/jpeg"),
     };
     let head = format!(
         "{}; filename=\"{file}\"\r\nContent-Type: {media_type}\r\n\r\n",
-        begin("photo")
+        part_header("photo")
     );
     body.extend(head.bytes());
     body.extend_from_slice(&picture.bytes);
+
     body.extend(format!("\r\n--{boundary}--\r\n").bytes());
     Ok((
         format!("multipart/form-data; boundary={boundary}"),

@@ -39,6 +39,7 @@ pub(crate) async fn send(
     let from = parse_mailbox(&server.from)?;
     let to = server.to.iter().map(|to| parse_mailbox(to));
     let mut to = to.collect::<Result<Vec<_>, _>>()?;
+
     let settings = server.clone();
     // Loads the system's CA certificates from disk.
     let tls = spawn_blocking(move || tls(&settings)).await;
@@ -47,39 +48,40 @@ pub(crate) async fn send(
     let mut connection = Box::pin(connect(server, tls, &from))
         .await
         .map_err(|error| failure(&error))?;
+
     // RFC 6531, 3.2: only a server that offers SMTPUTF8 may be sent such an address.
     let has_utf8 = connection
         .server_info()
         .supports_feature(Extension::SmtpUtfEight);
-    let unfit = to.extract_if(.., |to| !has_utf8 && !to.email.user().is_ascii());
-    let why = "the server does not support SMTPUTF8, which this address needs";
-    let mut refused: Vec<_> = unfit
-        .map(|to| (to.email, DeliveryError::permanent(why)))
+    let unsupported = to.extract_if(.., |to| !has_utf8 && !to.email.user().is_ascii());
+    let reason = "the server does not support SMTPUTF8, which this address needs";
+    let mut failures: Vec<_> = unsupported
+        .map(|to| (to.email, DeliveryError::permanent(reason)))
         .collect();
-    let rejected = if to.is_empty() {
+
+    let result = if to.is_empty() {
         Ok(Vec::new())
     } else {
         transfer(&mut connection, &mail(from, to, key, text)?).await
     };
     drop(timeout(QUIT_TIMEOUT, connection.abort()).await);
-    refused.extend(rejected.map_err(|error| failure(&error))?);
-    if refused.is_empty() {
+    failures.extend(result.map_err(|error| failure(&error))?);
+    if failures.is_empty() {
         return Ok(());
     }
-    let (all, named) = (
-        server.to.len(),
-        refused
-            .iter()
-            .map(|(to, error)| format!("{to}: {}", error.detail)),
-    );
-    let reached = all.saturating_sub(refused.len());
+
+    let total = server.to.len();
+    let details = failures
+        .iter()
+        .map(|(to, error)| format!("{to}: {}", error.detail));
+    let reached = total.saturating_sub(failures.len());
     Err(DeliveryError {
         detail: format!(
-            "the message reached {reached} of {all} recipients; {}",
-            named.collect::<Vec<_>>().join("; ")
+            "the message reached {reached} of {total} recipients; {}",
+            details.collect::<Vec<_>>().join("; ")
         ),
         // A retry would send duplicates to the accepted recipients.
-        is_permanent: reached > 0 || refused.iter().all(|(_, error)| error.is_permanent),
+        is_permanent: reached > 0 || failures.iter().all(|(_, error)| error.is_permanent),
         retry_after: None,
     })
 }
@@ -90,14 +92,21 @@ async fn connect(
     from: &Mailbox,
 ) -> Result<AsyncSmtpConnection, smtp::Error> {
     // Relays such as Google's reject a greeting with a loopback address or `localhost`.
-    let me = ClientId::Domain(from.email.domain().to_owned());
-    let at = (server.host.as_str(), server.port);
-    let at_once = tls.clone().filter(|_| server.tls == SmtpTls::Implicit);
-    let mut connection =
-        AsyncSmtpConnection::connect_tokio1(at, Some(CONNECT_TIMEOUT), &me, at_once, None).await?;
+    let hello_name = ClientId::Domain(from.email.domain().to_owned());
+    let address = (server.host.as_str(), server.port);
+    let implicit_tls = tls.clone().filter(|_| server.tls == SmtpTls::Implicit);
+    let mut connection = AsyncSmtpConnection::connect_tokio1(
+        address,
+        Some(CONNECT_TIMEOUT),
+        &hello_name,
+        implicit_tls,
+        None,
+    )
+    .await?;
+
     if let Some(tls) = tls.filter(|_| server.tls == SmtpTls::StartTls) {
         // Fails if the server does not offer STARTTLS.
-        connection.starttls(tls, &me).await?;
+        connection.starttls(tls, &hello_name).await?;
     }
     if let Some((user, password)) = server.login.clone() {
         connection
@@ -112,25 +121,28 @@ async fn transfer(
     connection: &mut AsyncSmtpConnection,
     mail: &Message,
 ) -> Result<Vec<(Address, DeliveryError)>, smtp::Error> {
-    let (envelope, bytes) = (mail.envelope(), mail.formatted());
+    let envelope = mail.envelope();
+    let bytes = mail.formatted();
     // Text is encoded: only an address can be beyond ASCII (RFC 6531).
     let options = Vec::from_iter((!bytes.is_ascii()).then_some(MailParameter::SmtpUtfEight));
     connection
         .command(Mail::new(envelope.from().cloned(), options))
         .await?;
-    let mut refused = Vec::new();
+
+    let mut failures = Vec::new();
     for to in envelope.to() {
         match connection.command(Rcpt::new(to.clone(), Vec::new())).await {
             Ok(_) => {},
-            Err(error) if error.status().is_some() => refused.push((to.clone(), failure(&error))),
+            Err(error) if error.status().is_some() => failures.push((to.clone(), failure(&error))),
             Err(error) => return Err(error),
         }
     }
-    if refused.len() < envelope.to().len() {
+
+    if failures.len() < envelope.to().len() {
         connection.command(Data).await?;
         connection.message(&bytes).await?;
     }
-    Ok(refused)
+    Ok(failures)
 }
 
 fn failure(error: &smtp::Error) -> DeliveryError {
@@ -148,34 +160,40 @@ fn mail(
     text: &MessageText,
 ) -> Result<Message, DeliveryError> {
     // RFC 3834: suppress out-of-office replies.
-    let automatic = HeaderName::new_from_ascii_str("Auto-Submitted");
+    let auto_submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
     let mut mail = Message::builder()
         .message_id(Some(format!("<{key}@{}>", from.email.domain())))
         .from(from)
         .subject(&text.title)
         .header(MIME_VERSION_1_0)
         .header(ContentType::TEXT_PLAIN)
-        .raw_header(HeaderValue::new(automatic, "auto-generated".to_owned()));
+        .raw_header(HeaderValue::new(
+            auto_submitted,
+            "auto-generated".to_owned(),
+        ));
     for to in to {
         mail = mail.to(to);
     }
+
     let mail = mail.body(text.plain() + "\n");
     mail.map_err(|error| DeliveryError::permanent(error.to_string()))
 }
 
 /// Parses a mailbox. The display name may contain characters that a header would have to quote.
-fn parse_mailbox(said: &str) -> Result<Mailbox, DeliveryError> {
-    let named = said
+fn parse_mailbox(text: &str) -> Result<Mailbox, DeliveryError> {
+    let name_and_address = text
         .strip_suffix('>')
         .and_then(|rest| rest.rsplit_once('<'));
-    let (name, address) = named.unwrap_or(("", said));
+    let (name, address) = name_and_address.unwrap_or(("", text));
+
     // Punycode needs no SMTPUTF8.
     let ascii = address
         .rsplit_once('@')
         .and_then(|(user, domain)| Some(format!("{user}@{}", idna::domain_to_ascii(domain).ok()?)));
     let address = ascii.as_deref().unwrap_or(address).parse::<Address>();
     let address =
-        address.map_err(|error| DeliveryError::permanent(format!("`{said}`: {error}")))?;
+        address.map_err(|error| DeliveryError::permanent(format!("`{text}`: {error}")))?;
+
     let name = name.trim().trim_matches('"');
     Ok(Mailbox::new(
         (!name.is_empty()).then(|| name.to_owned()),

@@ -61,34 +61,45 @@ pub(crate) async fn client(endpoint: &Endpoint) -> Result<WebClient, DeliveryErr
 pub(crate) async fn send(
     web: &WebClient,
     request: Request<Full<Bytes>>,
-    time: Duration,
+    timeout: Duration,
 ) -> Result<WebResponse, DeliveryError> {
     let bytes = RESPONSE_BYTES_MAX;
-    let answer = web.call(request, ResponseLimits { bytes, time }).await;
-    answer.map_err(|unanswered| DeliveryError::transient(unanswered.to_string()))
+    let response = web
+        .call(
+            request,
+            ResponseLimits {
+                bytes,
+                time: timeout,
+            },
+        )
+        .await;
+    response.map_err(|error| DeliveryError::transient(error.to_string()))
 }
 
 /// Maps a response to a delivery result. `explanation` is the part of the body that is safe to
 /// show.
 pub(crate) fn check_response(
-    answer: &WebResponse,
+    response: &WebResponse,
     explanation: Option<&str>,
 ) -> Result<(), DeliveryError> {
-    if answer.status.is_success() {
+    if response.status.is_success() {
         return Ok(());
     }
-    let moved = answer
+
+    let redirect_hint = response
         .status
         .is_redirection()
         .then_some("redirects are not followed");
-    let explanation = explanation.or(moved).map(|words| format!(": {words}"));
+    let explanation = explanation
+        .or(redirect_hint)
+        .map(|text| format!(": {text}"));
     Err(DeliveryError {
         detail: format!(
             "it answered {}{}",
-            answer.status,
+            response.status,
             explanation.unwrap_or_default()
         ),
-        is_permanent: !answer.is_transient(),
-        retry_after: answer.retry_after,
+        is_permanent: !response.is_transient(),
+        retry_after: response.retry_after,
     })
 }

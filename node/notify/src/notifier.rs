@@ -38,21 +38,20 @@ impl Notifier {
         now: Timestamp,
     ) -> Result<(), DeliveryError> {
         let console = channel.console_url.as_deref();
-        let (key, text) = (
-            notification.idempotency_key(),
-            MessageText::from_notification(notification, console),
-        );
+        let key = notification.idempotency_key();
+        let text = MessageText::from_notification(notification, console);
         let json = || payload::json(notification, console);
+
         let (kind, attempt) = match &channel.destination {
             Destination::Webhook {
                 endpoint,
                 secret,
                 authorization,
             } => {
-                let proofs = (secret.as_deref(), authorization.as_deref());
+                let credentials = (secret.as_deref(), authorization.as_deref());
                 (
                     "webhook",
-                    webhook::send(endpoint, proofs, (&key, now), json()).boxed(),
+                    webhook::send(endpoint, credentials, (&key, now), json()).boxed(),
                 )
             },
             Destination::Slack(endpoint) => ("slack", slack::send(endpoint, &text).boxed()),
@@ -71,9 +70,10 @@ impl Notifier {
                 ("mqtt", (self.publish)(message).map(Ok).boxed())
             },
         };
+
         let outcome = timeout(ATTEMPT_TIMEOUT, attempt).await;
         let outcome =
-            outcome.unwrap_or_else(|_late| Err(DeliveryError::transient("no answer in time")));
+            outcome.unwrap_or_else(|_elapsed| Err(DeliveryError::transient("no answer in time")));
         metrics::count(kind, outcome.is_ok());
         outcome
     }

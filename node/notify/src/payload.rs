@@ -31,7 +31,8 @@ fn alert_to_json(event: Event, alert: &Alert, console: Option<&str>) -> Value {
     let links: Map<_, _> = links
         .map(|(label, url)| (label.to_lowercase(), url.into()))
         .collect();
-    let mut shown = json!({
+
+    let mut object = json!({
         "event": event.as_str(),
         "id": alert.id,
         "rule": alert.rule,
@@ -52,8 +53,9 @@ fn alert_to_json(event: Event, alert: &Alert, console: Option<&str>) -> Value {
         "resolved_at": alert.resolved_at.map(Timestamp::rfc3339),
         "links": links,
     });
-    if let Value::Object(members) = &mut shown {
-        members.retain(|_, value| !value.is_null());
+
+    if let Value::Object(fields) = &mut object {
+        fields.retain(|_, value| !value.is_null());
     }
-    shown
+    object
 }

@@ -22,24 +22,28 @@ static CHATS: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<Instant>>>> =
 /// Waits until a message may be sent to a chat of the server at `url`.
 pub(crate) async fn wait(url: &str, chat: &str) {
     let state = {
-        let (mut chats, now) = (CHATS.lock(), Instant::now());
+        let mut chats = CHATS.lock();
+        let now = Instant::now();
         let is_busy = |state: &Arc<Mutex<Instant>>| {
-            Arc::strong_count(state) > 1 || state.try_lock().is_ok_and(|whole_at| *whole_at > now)
+            Arc::strong_count(state) > 1
+                || state.try_lock().is_ok_and(|refilled_at| *refilled_at > now)
         };
         chats.retain(|_, state| is_busy(state));
         let state = chats.entry(format!("{url} {chat}"));
         Arc::clone(state.or_insert_with(|| Arc::new(Mutex::new(now))))
     };
+
     let interval = if chat.starts_with(['-', '@']) {
         GROUP_INTERVAL
     } else {
         PRIVATE_INTERVAL
     };
-    let mut whole_at = state.lock().await;
-    if let Some(allowed_at) = whole_at.checked_sub(interval * (BURST - 1)) {
+
+    let mut refilled_at = state.lock().await;
+    if let Some(allowed_at) = refilled_at.checked_sub(interval * (BURST - 1)) {
         sleep_until(allowed_at).await;
     }
-    *whole_at = (*whole_at).max(Instant::now()) + interval;
+    *refilled_at = (*refilled_at).max(Instant::now()) + interval;
 }
 
 #[cfg(test)]

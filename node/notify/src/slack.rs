@@ -15,12 +15,12 @@ pub(crate) async fn send(endpoint: &Endpoint, text: &MessageText) -> Result<(), 
     // Slack cannot escape `*`, `_` and `~`, so markup is disabled. Escaping stops `<!channel>` from
     // notifying the channel. Slack links URLs automatically.
     let body = json!({ "text": escaped(&text.plain()), "mrkdwn": false, "unfurl_links": false });
-    let answer = http::post(endpoint, "", &[], body.to_string()).await?;
-    let word = str::from_utf8(&answer.body).ok().filter(|word| {
-        let is_word = word
+    let response = http::post(endpoint, "", &[], body.to_string()).await?;
+    let error_code = str::from_utf8(&response.body).ok().filter(|error_code| {
+        let is_code = error_code
             .bytes()
             .all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-        is_word && (1..=ERROR_CODE_BYTES_MAX).contains(&word.len())
+        is_code && (1..=ERROR_CODE_BYTES_MAX).contains(&error_code.len())
     });
-    http::check_response(&answer, word)
+    http::check_response(&response, error_code)
 }

@@ -41,27 +41,30 @@ pub(crate) async fn send(
         "link_preview_options": { "is_disabled": true },
     });
     let path = format!("/bot{token}/sendMessage");
+
     crate::rate_limit::wait(&endpoint.url, chat).await;
-    let answer = http::post(endpoint, &path, &[], body.to_string()).await?;
-    check_response(answer, token)
+    let response = http::post(endpoint, &path, &[], body.to_string()).await?;
+    check_response(response, token)
 }
 
 /// Maps a Bot API response to a delivery result.
-pub(crate) fn check_response(mut answer: WebResponse, token: &str) -> Result<(), DeliveryError> {
-    let reply: Reply = serde_json::from_slice(&answer.body).unwrap_or_default();
-    if answer.status.is_success() && !reply.ok && !answer.is_cut {
+pub(crate) fn check_response(mut response: WebResponse, token: &str) -> Result<(), DeliveryError> {
+    let reply: Reply = serde_json::from_slice(&response.body).unwrap_or_default();
+    if response.status.is_success() && !reply.ok && !response.is_cut {
         return Err(DeliveryError::permanent(
             "the server at `base_url` is not Telegram's Bot API",
         ));
     }
-    let asked = reply.parameters.retry_after.map(Duration::from_secs);
-    answer.retry_after = asked.or(answer.retry_after);
-    let moved = reply.parameters.migrate_to_chat_id;
-    let explanation = moved.map(|chat| format!("the `chat_id` has changed to {chat}"));
+
+    let retry_after = reply.parameters.retry_after.map(Duration::from_secs);
+    response.retry_after = retry_after.or(response.retry_after);
+
+    let new_chat_id = reply.parameters.migrate_to_chat_id;
+    let explanation = new_chat_id.map(|chat| format!("the `chat_id` has changed to {chat}"));
     // A proxy may quote the path.
     let secret = token.rsplit(':').next().unwrap_or(token);
     let explanation = explanation.or_else(|| Some(reply.description?.replace(secret, "…")));
-    http::check_response(&answer, explanation.as_deref())
+    http::check_response(&response, explanation.as_deref())
 }
 
 fn html(text: &MessageText) -> String {

@@ -45,7 +45,8 @@ pub(crate) fn links(alert: &Alert, console: Option<&str>) -> Vec<(&'static str, 
 impl MessageText {
     pub(crate) fn from_notification(notification: &Notification, console: Option<&str>) -> Self {
         let title = notification.delivery.title.clone();
-        let (mut paragraphs, mut length) = (Vec::new(), 0);
+        let mut paragraphs = Vec::new();
+        let mut length = 0;
         for (event, alert) in notification.alerts.iter().take(ALERTS_MAX) {
             let paragraph = Paragraph::from_alert(*event, alert, console);
             length += paragraph.length();
@@ -54,14 +55,15 @@ impl MessageText {
             }
             paragraphs.push(paragraph);
         }
-        let rest = match notification.alerts.len() - paragraphs.len() {
+
+        let footer = match notification.alerts.len() - paragraphs.len() {
             _ if paragraphs.is_empty() => Some(title.clone()),
             0 => None,
-            more => Some(format!(
-                "and {more} more: `umbel ctl alert list` lists them"
+            omitted => Some(format!(
+                "and {omitted} more: `umbel ctl alert list` lists them"
             )),
         };
-        paragraphs.extend(rest.map(|headline| Paragraph {
+        paragraphs.extend(footer.map(|headline| Paragraph {
             headline,
             links: Vec::from_iter(console.map(|console| ("Open", format!("{console}/alerts")))),
             ..Paragraph::default()
@@ -72,37 +74,43 @@ impl MessageText {
     /// Renders the message without markup.
     pub(crate) fn plain(&self) -> String {
         self.joined(|paragraph| {
-            let addresses = paragraph
+            let links = paragraph
                 .links
                 .iter()
                 .map(|(label, url)| format!("{label}: {url}"));
             let lines = [&paragraph.headline].into_iter().chain(&paragraph.lines);
-            lines.cloned().chain(addresses).collect()
+            lines.cloned().chain(links).collect()
         })
     }
 
     /// Renders all paragraphs, separated by blank lines.
     pub(crate) fn joined(&self, lines: impl Fn(&Paragraph) -> Vec<String>) -> String {
-        let paragraphs = self.paragraphs.iter().map(|one| lines(one).join("\n"));
+        let paragraphs = self
+            .paragraphs
+            .iter()
+            .map(|paragraph| lines(paragraph).join("\n"));
         paragraphs.collect::<Vec<_>>().join("\n\n")
     }
 }
 
 impl Paragraph {
     fn from_alert(event: Event, alert: &Alert, console: Option<&str>) -> Self {
-        let (id, evidence, mut lines) = (alert.id, &alert.evidence, Vec::new());
+        let id = alert.id;
+        let evidence = &alert.evidence;
+        let mut lines = Vec::new();
         if alert.is_open() {
             let cause = evidence.cause.as_ref();
             lines.extend(
                 cause.map(|(cause, detail)| format!("Cause: {} ({detail})", cause.as_str())),
             );
-            let some = evidence.examples.chunks(EXAMPLES_SHOWN).next();
-            lines.extend(some.map(|some| format!("Among them: {}", some.join(", "))));
+            let examples = evidence.examples.chunks(EXAMPLES_SHOWN).next();
+            lines.extend(examples.map(|examples| format!("Among them: {}", examples.join(", "))));
             lines.extend(alert.description.clone());
         } else if event == Event::Resolved {
-            let fired = alert.timeline.get(1).and_then(|step| step.detail.as_ref());
-            lines.extend(fired.map(|summary| format!("It fired with: {summary}")));
+            let fired_summary = alert.timeline.get(1).and_then(|step| step.detail.as_ref());
+            lines.extend(fired_summary.map(|summary| format!("It fired with: {summary}")));
         }
+
         let until = alert
             .resolved_at
             .map(|at| format!(" until {}", format_timestamp(at)));
@@ -116,6 +124,7 @@ impl Paragraph {
         if console.is_none() && alert.is_open() {
             lines.push(format!("To acknowledge: umbel ctl alert ack {id}"));
         }
+
         Self {
             headline: alert.headline(event),
             lines,
